@@ -93,16 +93,17 @@ def test_reset_connections_stop_neither_the_node_nor_its_dashboard():
     program = f"""
     import socket, struct
     from http.client import HTTPConnection
+    from urllib.parse import urlsplit
     from pyswarm.blocking import Cluster
 
     node, web = {free_ports(2)}
-    with Cluster.init(listen_addr=f"127.0.0.1:{{node}}") as one, one.web(f"127.0.0.1:{{web}}"):
+    with Cluster.init(listen_addr=f"127.0.0.1:{{node}}") as one, one.web(f"127.0.0.1:{{web}}") as page:
         for port in (node, web) * 30:
             with socket.create_connection(("127.0.0.1", port)) as sock:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         with Cluster.join(one.addr, one.join_token("worker"), listen_addr="127.0.0.1:0"):
             browser = HTTPConnection("127.0.0.1", web)
-            browser.request("GET", "/")
+            browser.request("GET", urlsplit(page.url).path)
             print(len(one.nodes.list()), browser.getresponse().status)
     """
     assert output_of(program) == "2 200\n"

@@ -8,6 +8,7 @@ import threading
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from types import SimpleNamespace
+from urllib.parse import urlsplit
 
 import pytest
 import trio
@@ -110,9 +111,8 @@ async def crowded_swarm(folder):
             join=join,
             socket=socket,
             open_engine=partial(trio.open_unix_socket, engine),
-            open_dashboard=partial(
-                trio.open_tcp_stream, "127.0.0.1", int(dashboard.url.rstrip("/").split(":")[-1])
-            ),
+            open_dashboard=partial(trio.open_tcp_stream, "127.0.0.1", urlsplit(dashboard.url).port),
+            dashboard_path=urlsplit(dashboard.url).path,
         )
 
 
@@ -266,7 +266,7 @@ async def idle_at_the_dashboard(swarm, limit, stack, nursery):
 async def open_log_views(swarm, limit, stack, nursery):
     for _ in range(limit.maximum + 1):
         view = await stack.enter_async_context(await swarm.open_dashboard())
-        answer = await request(view, "GET", "/service-log/worker")
+        answer = await request(view, "GET", f"{swarm.dashboard_path}service-log/worker")
         while "event:" not in answer:
             answer += (await view.receive_some()).decode()
     assert limit.quantity in answer

@@ -254,6 +254,7 @@ async def test_raft_nodes_work_under_asyncio(path) -> None:
             id=id,
             founders=founders,
             tick_seconds=0.02,
+            refusals=(ValueError,),
         )
         for id, name in founders.items()
     )

@@ -113,7 +113,8 @@ async def check_recovery(swarm):
     assert [await follows(role) for role in crowding.ROLES] == [True, True]
     async with Cluster.connect(swarm.socket) as cluster:
         assert len(await cluster.nodes.list()) >= 2
-    for open_stream, path in ((swarm.open_engine, "/_ping"), (swarm.open_dashboard, "/feed")):
+    feed = f"{swarm.dashboard_path}feed"
+    for open_stream, path in ((swarm.open_engine, "/_ping"), (swarm.open_dashboard, feed)):
         async with await open_stream() as stream:
             assert " 200 " in await crowding.request(stream, "GET", path)
 

@@ -1,14 +1,12 @@
 """Autoscalers in a running swarm: who decides, what is measured, and what operators see."""
 
 import logging
-import warnings
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 import trio
 
 from pyswarm import CallableExecutor, by_cpu
-from pyswarm.errors import ScalingWarning
 from pyswarm.executors import Usage
 from pyswarm.testing import LocalSwarm
 
@@ -173,16 +171,6 @@ async def test_an_update_with_busy_starts_does_not_change_the_replicas(order):
 async def test_scaling_by_cpu_to_zero_warns():
     async with swarm_with_web() as (_, cluster, web):
         with pytest.warns(UserWarning, match="can stay at 0 replicas"):
-            async with cluster.autoscale(web, by_cpu(0.5), min=0, max=2):
-                pass
-
-
-@pytest.mark.parametrize("category", [Warning, UserWarning])
-async def test_a_general_error_filter_does_not_prevent_scaling_to_zero(category):
-    async with swarm_with_web() as (_, cluster, web):
-        with pytest.warns(ScalingWarning):
-            warnings.resetwarnings()
-            warnings.simplefilter("error", category)
             async with cluster.autoscale(web, by_cpu(0.5), min=0, max=2):
                 pass
 

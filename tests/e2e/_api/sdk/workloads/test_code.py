@@ -246,13 +246,18 @@ def test_a_call_returns_its_result_although_its_exit_fails_or_hangs(node, tmp_pa
     assert (tmp_path / "out").read_text() == "once"
 
 
-def test_copied_keys_and_startup_modules_cause_warnings(node, state_dir, tmp_path, caplog):
+def test_copied_keys_are_refused_and_startup_modules_cause_warnings(
+    node, state_dir, tmp_path, caplog
+):
     shutil.copy(state_dir / "keys", tmp_path / "copied")
     shutil.make_archive(tmp_path / "saved", "tar", state_dir, "keys")
     (tmp_path / "encodings.py").touch()
+    with pytest.raises(InvalidArgument, match=r"look like private keys.*copied'.*saved\.tar'"):
+        node.run(["true"], code=[tmp_path])
+    (tmp_path / "copied").unlink()
+    (tmp_path / "saved.tar").unlink()
     node.run(["true"], code=[tmp_path])
-    for text in ("copied'", "saved.tar'", "encodings.py, which replaces"):
-        assert text in caplog.text
+    assert "encodings.py, which replaces" in caplog.text
 
 
 @pytest.mark.parametrize("name", ["encodings.py", "linecache.py"])
