@@ -97,7 +97,8 @@ def test_reset_connections_stop_neither_the_node_nor_its_dashboard():
     from pyswarm.blocking import Cluster
 
     node, web = {free_ports(2)}
-    with Cluster.init(listen_addr=f"127.0.0.1:{{node}}") as one, one.web(f"127.0.0.1:{{web}}") as page:
+    listening = Cluster.init(listen_addr=f"127.0.0.1:{{node}}")
+    with listening as one, one.web(f"127.0.0.1:{{web}}") as page:
         for port in (node, web) * 30:
             with socket.create_connection(("127.0.0.1", port)) as sock:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))

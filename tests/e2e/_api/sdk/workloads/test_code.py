@@ -15,7 +15,15 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from pyswarm import Converged, FailedPrecondition, Grants, PermissionDenied, RemoteError, blocking
+from pyswarm import (
+    Converged,
+    FailedPrecondition,
+    Grants,
+    InvalidArgument,
+    PermissionDenied,
+    RemoteError,
+    blocking,
+)
 from pyswarm.cli.commands import pyswarm as command
 from pyswarm.model.code import PART_BYTES
 from support.code_archives import INVALID, as_code
@@ -246,9 +254,7 @@ def test_a_call_returns_its_result_although_its_exit_fails_or_hangs(node, tmp_pa
     assert (tmp_path / "out").read_text() == "once"
 
 
-def test_copied_keys_are_refused_and_startup_modules_cause_warnings(
-    node, state_dir, tmp_path, caplog
-):
+def test_copied_keys_are_refused_and_startup_modules_warn(node, state_dir, tmp_path, caplog):
     shutil.copy(state_dir / "keys", tmp_path / "copied")
     shutil.make_archive(tmp_path / "saved", "tar", state_dir, "keys")
     (tmp_path / "encodings.py").touch()
