@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import attrs
 
@@ -16,7 +16,9 @@ from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import Backend, StoreBackend, require
 from pyswarm._base.arguments import check_type
 from pyswarm.errors import InvalidArgument
-from pyswarm.model import Resource, Service
+
+if TYPE_CHECKING:
+    from pyswarm.model import Resource, Service
 
 S = TypeVar("S")  # the spec of an object that is an owner
 A = TypeVar("A", bound=Callable[..., Coroutine[Any, Any, Any]])

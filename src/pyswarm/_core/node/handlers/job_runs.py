@@ -142,6 +142,11 @@ def status_after(
             name = job.spec.name
             raise InvalidArgument(f"service {name} is not a job, so it has no run to continue")
         return None
+    if items_of(job.spec.task.container) and not items_of(spec.task.container):
+        raise InvalidArgument(
+            f"job {spec.name} is a map, whose function would no longer get its items",
+            hint="use secret_add in place of secrets, and map another function under another name",
+        )
     if items_of(spec.task.container) and replace(job, spec=spec).replicas != job.replicas:
         raise InvalidArgument(
             f"job {spec.name} is a map, which has one replica for each of its items",

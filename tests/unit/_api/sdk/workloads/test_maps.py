@@ -41,6 +41,12 @@ def mirror(point: Point, task) -> Point:
     return Point(-point.x, frozenset({str(task.slot)}))
 
 
+async def linger(seconds: int) -> None:
+    with trio.CancelScope(shield=True):
+        await trio.sleep(seconds)
+    calls.append(seconds)
+
+
 async def shout(size: int) -> str:
     if size < 0:
         raise ValueError("é" * 100_000)
@@ -51,7 +57,7 @@ async def shout(size: int) -> str:
 async def running(managers=1, workers=0):
     calls.clear()
     broken.clear()
-    functions = {f"{__name__}:{f.__name__}": f for f in (double, mirror, shout)}
+    functions = {f"{__name__}:{f.__name__}": f for f in (double, mirror, linger, shout)}
     options = {"virtual_time": True, "executor": lambda name: CallableExecutor(functions, cpus=4)}
     async with LocalSwarm(managers, workers, **options) as swarm:
         yield swarm, await swarm.leader()
@@ -138,6 +144,22 @@ async def test_the_name_identifies_the_results():
         with pytest.raises(InvalidArgument, match="one replica for each of its items"):
             await job.scale(2)
         assert len(await cluster.secrets.list()) == 1
+
+
+@pytest.mark.parametrize("change", [{"secrets": []}, {"function": double}])
+async def test_a_map_cannot_lose_its_items(change):
+    async with running() as (_, cluster):
+        job = await cluster.map("m", double, [1], max_concurrent=0)
+        with pytest.raises(InvalidArgument, match="would no longer get its items"):
+            await job.update(**change)
+
+
+async def test_the_release_of_a_lease_waits_for_its_map():
+    async with running() as (_, cluster):
+        async with cluster.lock("sweep") as lease:
+            await cluster.map("m", linger, [5], owner=lease)
+            await trio.sleep(1)
+        assert calls == [5]
 
 
 @pytest.mark.parametrize("has_owner", [False, True])
