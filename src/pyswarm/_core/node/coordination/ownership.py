@@ -14,10 +14,10 @@ from pyswarm._core.orchestrator.owners import owner_exists
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.indexes import OWNABLE_KINDS
 from pyswarm.errors import NotFound
-from pyswarm.model import Resource
+from pyswarm.model import GlobalJob, ReplicatedJob, Resource, replace
 from pyswarm.model.code import has_code
 from pyswarm.model.format_gates import OBJECTS_FORMAT
-from pyswarm.model.requests import RequestScope
+from pyswarm.model.requests import CreateService, RequestScope
 
 
 def adopt(tx: Transaction, mark: int, scope: RequestScope) -> None:
@@ -48,6 +48,17 @@ def _is_finalizer(view: Reader, scope: RequestScope) -> bool:
     """A finalizer may also create things for another owner, such as a lease."""
     owner: Resource | None = view.get("resource", scope.owner) if scope.is_finalizer else None
     return owner is not None and owner.pending_delete
+
+
+def scope_in_format_12(view: Reader, scope: RequestScope, request: Any) -> RequestScope:
+    """Return a scope for a leader that would remove a finalizer's work with its object. Such a
+    request names that owner only if it creates a job."""
+    creates_job = any(
+        isinstance(step, CreateService) and isinstance(step.spec.mode, ReplicatedJob | GlobalJob)
+        for step in getattr(request, "steps", (request,))
+    )
+    owner = "" if _is_finalizer(view, scope) and not creates_job else scope.owner
+    return replace(scope, owner=owner, is_finalizer=False)
 
 
 def note_write(tx: Transaction, kind: str, id: str, scope: RequestScope) -> None:
