@@ -53,7 +53,10 @@ async def names_in(cluster) -> Counter:
     return Counter(name for name in found if name in ("kept", "owned"))
 
 
-async def test_what_a_finalizer_creates_is_kept_except_for_its_jobs():
+@pytest.mark.parametrize("format", [12, 13])
+async def test_what_a_finalizer_creates_is_kept_except_for_its_jobs(monkeypatch, format):
+    found_swarms_in(monkeypatch, format)
+
     async def reconcile(tenant, cluster):
         await create_everything(cluster, "owned")
 
@@ -72,6 +75,22 @@ async def test_what_a_finalizer_creates_is_kept_except_for_its_jobs():
         assert await names_in(jobs.cluster) == {"kept": 5}
         assert [one.name for one in await jobs.cluster.services.list()] == ["kept"]
         assert jobs.finished("backup") == [0]
+        assert (await jobs.cluster.swarm()).format == format
+
+
+async def test_what_another_kind_modifies_with_a_default_is_shared():
+    async def reconcile(one, cluster):
+        await cluster.objects(Invoice).modify("total", lambda old: old, default=Invoice())
+
+    async with job_swarm() as jobs, jobs.cluster.controller(Tenant, reconcile):
+        tenant = await jobs.cluster.objects(Tenant).create("shop", Tenant())
+        await jobs.advance(1)
+        async with jobs.cluster.controller(Team, reconcile):
+            await jobs.cluster.objects(Team).create("sales", Team())
+            await jobs.advance(1)
+        await tenant.remove()
+        await jobs.advance(60)
+        assert len(await jobs.cluster.objects(Invoice).list()) == 1
 
 
 async def test_a_finalizer_keeps_a_record_that_it_writes_but_not_a_part_that_it_shuts_down():

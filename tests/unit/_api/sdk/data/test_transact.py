@@ -122,6 +122,47 @@ async def test_contenders_lose_no_update_and_need_few_commits(monkeypatch):
     assert len(commits) <= 2 * 160
 
 
+@pytest.mark.parametrize("disturbed", ["settings", "7"])
+async def test_callers_that_only_read_the_same_object_do_not_take_turns(disturbed):
+    async def deposit(name):
+        async def function(tx):
+            await tx.objects(Account).get("settings")
+            account = await tx.objects(Account).get(name)
+            await trio.sleep(1)
+            tx.objects(Account).update(account, one_more(account.spec))
+
+        for _ in range(3):
+            await cluster.transact(function)
+
+    async with one_node() as (_, cluster, _):
+        accounts, names = cluster.objects(Account), [*map(str, range(20))]
+        for name in "settings", *names:
+            await accounts.create(name, Account(0))
+        with trio.fail_after(5):
+            async with trio.open_nursery() as nursery:
+                for name in names:
+                    nursery.start_soon(deposit, name)
+                await trio.sleep(0.5)
+                await accounts.apply(disturbed, Account(1))
+
+
+async def test_readers_do_not_keep_the_queue_of_earlier_writers():
+    async def read(tx):
+        await tx.objects(Account).get("n")
+        await trio.sleep(1)
+
+    async with one_node() as (_, cluster, _), trio.open_nursery() as nursery:
+        accounts = cluster.objects(Account)
+        await accounts.create("n", Account(0))
+        for _ in range(20):
+            nursery.start_soon(accounts.modify, "n", one_more)
+        for _ in range(40):
+            await trio.sleep(0.1)
+            nursery.start_soon(cluster.transact, read)
+        with trio.fail_after(1.5):
+            await cluster.transact(read)
+
+
 async def test_a_function_never_sees_a_mixed_state_even_if_it_catches_the_conflict():
     async with one_node() as (_, cluster, _):
         accounts, seen = cluster.objects(Account), []
@@ -227,6 +268,16 @@ async def test_modify_needs_an_object_or_a_default_and_a_new_spec():
         await accounts.create("b", Account(0), ttl=5)
         await accounts.modify("b", one_more)
         assert (await accounts.get("b")).expires_at
+
+
+async def test_a_default_that_could_outlast_an_expiry_is_refused():
+    async with one_node() as (_, cluster, _):
+        accounts = cluster.objects(Account)
+        await accounts.create("a", Account(0), ttl=5)
+        async with accounts.hold("b", Account(0)):
+            for name in "ab":
+                with pytest.raises(FailedPrecondition, match="would create a permanent object"):
+                    await accounts.modify(name, one_more, default=Account(0))
 
 
 async def test_checking_a_list_looks_only_at_its_objects(monkeypatch):
