@@ -258,12 +258,12 @@ def test_copied_keys_are_refused_and_startup_modules_warn(node, state_dir, tmp_p
     shutil.copy(state_dir / "keys", tmp_path / "copied")
     shutil.make_archive(tmp_path / "saved", "tar", state_dir, "keys")
     (tmp_path / "encodings.py").touch()
-    with pytest.raises(InvalidArgument, match=r"look like private keys.*copied'.*saved\.tar'"):
+    with pytest.raises(InvalidArgument, match=r"look like private keys.*copied'"):
         node.run(["true"], code=[tmp_path])
     (tmp_path / "copied").unlink()
-    (tmp_path / "saved.tar").unlink()
     node.run(["true"], code=[tmp_path])
-    assert "encodings.py, which replaces" in caplog.text
+    for text in ("saved.tar'", "encodings.py, which replaces"):
+        assert text in caplog.text
 
 
 @pytest.mark.parametrize("name", ["encodings.py", "linecache.py"])
