@@ -155,6 +155,7 @@ class ProjectFiles:
     _within: tuple[str, ...] = ()  # the files and services through which this project was reached
     raw: dict[str, Any] = attrs.Factory(dict)
     origins: dict[str, tuple[Entry, ...]] = attrs.Factory(dict)
+    _extended: dict[str, tuple[Entry, dict[str, Any] | None]] = attrs.Factory(dict)  # by path
 
     @classmethod
     def of_project(
@@ -289,7 +290,10 @@ class ProjectFiles:
             other = ProjectFiles(
                 BaseDirectories(parent_directory(path), self.base.home), self.notes, self._read
             )
-            root, raw = other._parse(path, parent.entry)
+            other._extended = self._extended
+            if path not in self._extended:
+                self._extended[path] = other._parse(path, parent.entry)
+            root, raw = self._extended[path]
             if raw is None:
                 return {HAS_MISTAKES: True}, (origin,)
             services = raw.get("services", {})

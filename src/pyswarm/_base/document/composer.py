@@ -15,6 +15,7 @@ from pyswarm.errors import InvalidArgument
 
 NESTING_MAX = 100  # real files have up to ten levels
 ALIASED_MAX = 1_000_000  # values that aliases may add to a document
+CHARACTERS_PER_VALUE = 32  # a text counts by its length, since each use of it may become a copy
 
 Note = Callable[[InvalidArgument], None]
 
@@ -112,8 +113,10 @@ class Composer:
         if event.tag is not None:
             self._check_tag(node, event.tag)
             node.plain = node.plain or event.tag in (*IMPLICIT_TAGS, *self.tags)
+        size = 1 + len(node) // CHARACTERS_PER_VALUE
         if event.anchor is not None:
-            self._anchors[event.anchor] = node, 1
+            self._anchors[event.anchor] = node, size
+        self._values += size - 1
         self._add(node)
 
     def _alias(self, event: Any) -> None:
@@ -126,7 +129,7 @@ class Composer:
         self._values += size - 1
         self._aliased += size
         if self._aliased > ALIASED_MAX:
-            raise self._error(node, f"aliases add more than {ALIASED_MAX} values")
+            raise self._error(node, f"aliases add more than {ALIASED_MAX} values, or as much text")
         self._add(node)
 
     def _start(self, cls: type[SequenceNode | MappingNode], event: Any) -> None:

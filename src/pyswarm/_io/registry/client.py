@@ -71,7 +71,7 @@ CACHED_IMAGES_MAX = 256  # resolved images in the cache
 PLATFORM_SHARE = 0.3
 
 _BLOB_DIGEST = pattern(r"[a-z0-9]+:[0-9a-f]+")
-_PARAMETER = pattern(r'(\w+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|([^\s,]+))')
+_SCHEME_OR_PARAMETER = pattern(r'([\w-]+)(\s*=\s*(?:"((?:[^"\\]|\\.)*)"|([^\s,]*)))?')
 
 BUSY_PAUSES_S = (0.5, 1.0)  # before each repetition after 429 or 503, without a `Retry-After`
 
@@ -310,15 +310,13 @@ class _RegistryRequest:
         answer = await self._fetch(url, method=method, headers=headers)
         if answer.status != 401 or answer.foreign_url or "Authorization" in headers:
             return answer
-        scheme, _, rest = answer.headers.get("www-authenticate", "").partition(" ")
-        if scheme.lower() == "basic":
+        offered = _challenges(answer.headers.get("www-authenticate", ""))
+        if "bearer" in offered:
+            headers["Authorization"] = f"Bearer {await self._token(offered['bearer'])}"
+        elif "basic" in offered:
             if not credentials.basic:
                 raise Unauthenticated("no basic auth credentials")
             headers["Authorization"] = credentials.basic
-        elif scheme.lower() == "bearer":
-            found = _PARAMETER.findall(rest)
-            token = await self._token({key.lower(): quoted or bare for key, quoted, bare in found})
-            headers["Authorization"] = f"Bearer {token}"
         else:
             return answer
         return await self._fetch(url, method=method, headers=headers)
@@ -427,3 +425,15 @@ def _platforms(answer: RegistryResponse) -> tuple[Platform, ...]:
         return ()
     known = [platform for platform in platforms if platform.os not in ("", "unknown")]
     return tuple(dict.fromkeys(known))
+
+
+def _challenges(header: str) -> dict[str, dict[str, str]]:
+    """Return the parameters of the first challenge of each scheme (RFC 9110, section 11.6.1)."""
+    challenges: dict[str, dict[str, str]] = {}
+    parameters: dict[str, str] = {}
+    for word, is_parameter, quoted, bare in _SCHEME_OR_PARAMETER.findall(header):
+        if is_parameter:
+            parameters[word.lower()] = quoted or bare
+        else:
+            challenges.setdefault(word.lower(), parameters := {})
+    return challenges

@@ -8,10 +8,11 @@ from collections.abc import Mapping
 from typing import Any
 
 import pytest
+import trio.testing
 
 from pyswarm._io.ioutil.net.httpclient import exchange
 from pyswarm._io.registry import http
-from pyswarm._io.registry.client import Credentials, RegistryClient
+from pyswarm._io.registry.client import Credentials, RegistryClient, _challenges
 from pyswarm._io.registry.http import RegistryResponse, fetch
 from pyswarm.errors import Unauthenticated, Unavailable
 from pyswarm.model.images import ImageReference
@@ -40,6 +41,23 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, Mapping[str, str],
 async def test_authorization_is_not_forwarded_to_another_host(asked: list[Any]) -> None:
     await fetch(HERE, headers={"Authorization": "Basic eA==", "Accept": "x"})
     assert asked[1] == ("https://there/", {"Accept": "x"}, b"")
+
+
+@pytest.mark.parametrize(
+    "challenges",
+    [
+        ['Basic realm="a, Bearer b"', "Negotiate"],
+        ["Negotiate YII=", 'Bearer realm="https://here/t",service=s, Basic realm="other"'],
+    ],
+)
+async def test_a_known_challenge_is_answered_among_others(challenges: list[str]) -> None:
+    ours, theirs = trio.testing.memory_stream_pair()
+    lines = "".join(f"WWW-Authenticate: {one}\r\n" for one in challenges)
+    await theirs.send_all(f"HTTP/1.1 401 No\r\n{lines}Content-Length: 0\r\n\r\n".encode())
+    reply = await exchange(ours, "here", "GET", "/", {"Host": "here"})
+    offered = _challenges(reply.headers["www-authenticate"])
+    assert offered.get("bearer") in (None, {"realm": "https://here/t", "service": "s"})
+    assert offered["basic"]["realm"] == ("other" if "bearer" in offered else "a, Bearer b")
 
 
 async def test_request_body_is_not_forwarded_to_another_host(asked: list[Any]) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 import string
@@ -143,9 +142,6 @@ def _read(directory: str, name: str) -> list[_IgnoreFile]:
 def _parse(directory: str, name: str, data: bytes) -> _IgnoreFile:
     from pyswarm._base.document.reader import decode
 
-    # A line that a shell has appended to PowerShell's UTF-16 would decode as other characters.
-    if data.startswith(codecs.BOM_UTF16_LE) and data.endswith(b"\n"):
-        raise ValueError("it begins in UTF-16 and ends in another encoding")
     rules = []
     for line in normalize("NFC", decode(data, name)).splitlines():  # macOS may decompose accents
         pattern = (line if line.endswith("\\ ") else line.rstrip()).removeprefix("!")

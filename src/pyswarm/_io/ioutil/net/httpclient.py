@@ -30,7 +30,7 @@ class HttpReply:
 
     status: int
     headers: Mapping[str, str]
-    """The headers by lower-case name; if a name is repeated, the last value."""
+    """The headers by lower-case name; the values of a repeated name are joined with commas."""
     _connection: h11.Connection = attrs.field(repr=False)
     _stream: trio.abc.Stream = attrs.field(repr=False)
     _peer: str = attrs.field(repr=False)
@@ -140,8 +140,11 @@ async def exchange(
         if isinstance(event, h11.Response) or (
             isinstance(event, h11.InformationalResponse) and event.status_code == 101
         ):
+            values: dict[bytes, dict[bytes, None]] = {}  # a proxy may repeat an equal header
+            for name, text in event.headers:
+                values.setdefault(name, {})[text] = None
             response_headers = {
-                name.decode().lower(): text.decode("latin-1") for name, text in event.headers
+                name.decode(): b", ".join(texts).decode("latin-1") for name, texts in values.items()
             }
             return HttpReply(event.status_code, response_headers, connection, stream, peer)
         if isinstance(event, h11.ConnectionClosed):

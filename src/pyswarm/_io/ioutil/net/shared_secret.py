@@ -12,8 +12,7 @@ digest of the certificate that the peer presented in this TLS session (``tls-ser
 proxy that terminates TLS makes it fail. Each kind of message has its own purpose.
 
 Replicas use this in :mod:`pyswarm._runtime.tls.forming`, and clients in
-:mod:`pyswarm._api.control.authentication`. It needs only the standard library, so clients start
-quickly.
+:mod:`pyswarm._api.control.authentication`.
 """
 
 from __future__ import annotations
@@ -62,9 +61,11 @@ def cleaned_secret(text: str) -> str:
 
 
 def _hkdf(secret: bytes) -> bytes:
-    """Return the first block of HKDF-SHA256 without a salt (RFC 5869)."""
-    extracted = hmac.digest(bytes(KEY_BYTES), secret, "sha256")
-    return hmac.digest(extracted, b"pyswarm formation 1" + b"\x01", "sha256")
+    # Only a client with a secret needs these imports.
+    from cryptography.hazmat.primitives.hashes import SHA256
+    from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+    return HKDF(SHA256(), KEY_BYTES, salt=None, info=b"pyswarm formation 1").derive(secret)
 
 
 def channel_binding(certificate: bytes, callers_nonce: bytes, peers_nonce: bytes) -> bytes:
