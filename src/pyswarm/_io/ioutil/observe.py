@@ -157,8 +157,8 @@ class JsonFormatter(logging.Formatter):
     * ``autoscale.scaled``: ``service``, ``before``, ``after``, ``reason``
     * ``autoscale.waiting``: ``service``, ``reason``, ``unmeasured``, ``running``
     * ``backup.empty``: ``location``
-    * ``backup.failing``, ``backup.gap``, ``backup.moved``, ``backup.not-flushed``,
-      ``backup.repairing``, ``backup.revived``, ``backup.setting-ignored``, ``backup.waiting``,
+    * ``backup.failing``, ``backup.gap``, ``backup.not-flushed``, ``backup.repairing``,
+      ``backup.revived``, ``backup.waiting``,
       ``clock.wrong``, ``control.ended``, ``events.lost``, ``external-ca.unused``,
       ``form.founding``, ``root.replaced``, ``volume.left-behind``: ``reason``
     * ``backup.recovered``, ``control.failed``, ``daemon.stopped``, ``disk.recovered``,
