@@ -183,3 +183,10 @@ def test_a_slow_ssh_login_does_not_count_as_the_engines_silence(monkeypatch):
     assert ask_after_a_login_of(20, monkeypatch) == []
     with pytest.raises(Unavailable, match="does not answer within 40 s"):
         ask_after_a_login_of(3600, monkeypatch)
+
+
+@pytest.mark.parametrize("content", [b'{"currentContext": "caf\xe9"}', b"{", b"[]"])
+def test_a_broken_configuration_does_not_select_the_default_engine(tmp_path, content):
+    (tmp_path / "config.json").write_bytes(content)
+    with pytest.raises(InvalidArgument, match=r"config\.json"):
+        find_engine(env={"DOCKER_CONFIG": str(tmp_path)})
