@@ -29,7 +29,9 @@ RESET_IN_A_LIST = (
 )
 DIFFERENCES = {
     "compose": {
-        "Two targets for one published port": r"ports(: merged [0124]-[14]|\.target: merged)",
+        "Two targets for one published port": (
+            r"ports(: merged [0124]-[14]|\.(target|host_ip): merged)"
+        ),
         "`!reset` for a name that an earlier list sets": RESET_IN_A_LIST,
         "An empty string for a name, a path or a fixed word": (
             r"(tmpfs|platform|credential_spec\..*|/.*\.(name|file|environment|template_driver)"

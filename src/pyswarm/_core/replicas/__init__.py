@@ -2,5 +2,5 @@
 
 ``startup`` decides which node a replica starts, and ``supervisor`` watches the peers while that
 node runs. Their coroutines are generators that yield the values of ``requests``. Both
-:mod:`pyswarm._api.sdk.backends.local.forming` and :mod:`pyswarm._core.sim.replica_set` drive them.
+:mod:`pyswarm._api.sdk.backends.local.forming` and the simulator drive them.
 """
