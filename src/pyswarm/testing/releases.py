@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Iterator
 from typing import Any, TypeVar
 
 from pyswarm.errors import InvalidArgument, SwarmError, shown
 from pyswarm.model.custom_objects.kinds import kind_of_class
 from pyswarm.model.custom_objects.object_codec import ObjectCodec, StoredForm
+from pyswarm.model.custom_objects.type_tags import parse_tagged
 
 Old = TypeVar("Old")
 New = TypeVar("New")
@@ -26,7 +26,7 @@ def check_releases(
     Each example is stored by its own class. The other class must be able to read it, and to write
     it back without losing anything. An example can also be a pair of an old and a new spec that
     mean the same: each must then be read as the other, which finds a field that was renamed.
-    If one field goes and another comes, such a pair or a new version is required.
+    If one field goes and another comes, such a pair or a renaming upgrade is required.
 
     With ``rollback=False``, the old class need not read what the new one stores, as after a new
     version without a ``downgrade``. Raises ``AssertionError`` with the example and what went wrong.
@@ -55,21 +55,25 @@ def check_releases(
             _check_example(spec, expected, old_codec, new_codec, "new", reads_back=rollback)
         elif rollback:
             _check_example(spec, expected, new_codec, old_codec, "old", reads_back=True)
+            # The old class also stores objects of its own, which lack the new fields.
+            earlier = _read(old_codec, new_codec.write(spec, None))
+            _check_example(earlier, None, old_codec, new_codec, "new", reads_back=True)
         else:
             _check_example(spec, spec, new_codec, new_codec, "new", reads_back=True)
     is_converted = before.version != after.version or before.downgrade or after.downgrade
-    if not is_converted and all(expected is None for _, expected in cases):
+    if all(expected is None for _, expected in cases):
         for spec, _ in cases:
             if type(spec) is old:
                 _check_no_rename(spec, old_codec, new_codec)
-            elif rollback:
+            elif rollback and not is_converted:
                 _check_no_rename(spec, new_codec, old_codec)
 
 
 def _check_no_rename(spec: object, own: ObjectCodec[Any], other: ObjectCodec[Any]) -> None:
+    """Compare the data that ``other`` is given, after any upgrade, with the data that it uses."""
     stored = own.write(spec, None)
-    rewritten = other.write(_read(other, stored), None)
-    for names in _replaced_fields(json.loads(stored.payload), json.loads(rewritten.payload)):
+    seen, given = other._read(parse_tagged(stored.payload), stored.version)
+    for names in _replaced_fields(given, parse_tagged(other._payload(seen))):
         raise AssertionError(
             f"one class has the field {names[0]} and the other has {names[1]}; a rename needs an "
             "upgrade function, and otherwise pass a pair of an old and a new spec as an example"

@@ -286,6 +286,16 @@ def test_check_releases_finds_another_kind_a_rename_and_a_random_default():
         )
 
 
+def test_check_releases_finds_an_upgrade_that_forgets_a_rename_and_a_new_required_field():
+    old, keep = record("Plan", keep_days=(int, 7)), lambda spec, *_: spec
+    forgets = pyswarm.kind("Plan", version=2, upgrade=keep, downgrade=keep)
+    with pytest.raises(AssertionError, match="keep_days and the other has days"):
+        check_releases(old, forgets(record("Plan", days=(int, 7))), [old(365)])
+    required = record("Plan", owner=str, keep_days=(int, 7))
+    with pytest.raises(AssertionError, match="new class cannot read"):
+        check_releases(old, required, [required("shop")])
+
+
 def test_check_releases_finds_incompatible_classes():
     with pytest.raises(AssertionError, match="stored as version 2"):
         check_releases(V1, V2, [V1(1024)])

@@ -258,6 +258,15 @@ def test_a_filter_counts_the_tasks_of_all_services_with_a_label(label, placed):
     assert sum(fleet.missing.values()) == 5 - placed
 
 
+def test_a_service_that_may_use_only_one_zone_is_not_spread_over_zones():
+    nodes = [placement.node(zone, labels={"zone": zone, "ssd": int(zone == "a")}) for zone in "abc"]
+    web = placement.service("web", replicas=2, constraints=["node.labels.ssd==1"])
+    with pytest.raises(AssertionError, match="it may use only a"):
+        placement.assert_spread(placement.fleet(nodes, [web]), "web", over="zone")
+    last_zone = placement.fleet(nodes, [web]).lose("b", "c")
+    placement.assert_spread(last_zone, "web", over="zone")
+
+
 def test_a_doubt_and_a_capacity_name_the_network_that_limits_them(monkeypatch):
     monkeypatch.setattr("pyswarm.testing.placement.timing.WORK_MAX", 0)
     nodes = [placement.node(f"n{n}", cpus=64, labels={"zone": n % 3}) for n in range(30)]

@@ -187,8 +187,7 @@ def unowned_volumes(container: ContainerSpec) -> Iterator[str]:
 
 
 def without_nodes(spec: ServiceSpec, view: Reader) -> Iterator[str]:
-    """Yield a warning for a global service or job that no node is eligible for. It converges at
-    once, without any task."""
+    """Yield a warning for a global service or job that no node is eligible for."""
     if not isinstance(spec.mode, Global | GlobalJob):
         return
     service = attrs.evolve(view.by_name("service", spec.name) or Service("", spec), spec=spec)

@@ -215,7 +215,11 @@ class ConvergenceWatcher:
             count = service.spec.mode.replicas
         else:
             keys = _node_slots(view, service)
-            count = len(keys)
+            count, previous = len(keys), service.previous_spec
+            # A service may wait for nodes of its kind, but a change must not take it off all nodes.
+            if not keys and previous and _node_slots(view, replace(service, spec=previous)):
+                self._progress, nodes = Progress(0, 0, ()), {one.id: one for one in view.nodes()}
+                return Blocked(service, no_node_reason(service, nodes), (), ()), []
             # The task on such a node stays until the drain is over, which may never happen.
             slots = {key: slot for key, slot in slots.items() if not is_graceful(view.node(key[1]))}
         outdated = Outdated(service)

@@ -67,6 +67,29 @@ async def test_a_failed_update_stays_paused_and_keeps_the_spec_to_roll_back_to()
         assert await releases(cluster, "web") == 5 * ["1"]
 
 
+async def test_a_placement_that_moves_no_task_leaves_a_failed_update_paused():
+    async with manager() as cluster:
+        service = await paused_service(cluster)
+        for change in {"constraint_add": ["node.labels.a!=b"]}, {"max_replicas_per_node": 9}:
+            await service.update(**change)
+            await trio.sleep(8)
+        assert await releases(cluster, "web") == 3 * ["1"]
+        await service.rollback().wait_converged()
+        assert await releases(cluster, "web") == 4 * ["1"]
+
+
+async def test_a_global_service_may_await_nodes_but_no_update_takes_it_off_all_of_them():
+    async with manager() as cluster:
+        options = {"image": "web", "env": {"V": "1"}, "mode": "global"}
+        unused = await cluster.services.create("gpu", constraints=["node.labels.a==b"], **options)
+        await unused.update(env={"V": "2"}).wait_converged()
+        service = await cluster.services.create("web", **options)
+        await service.wait_converged()
+        with pytest.raises(NotConverged, match="constraint"):
+            await service.update(constraint_add=["node.labels.typo==1"]).wait_converged()
+        await service.rollback().wait_converged()
+
+
 async def test_a_failed_update_can_still_be_resumed_or_corrected():
     async with manager() as cluster:
         service = await paused_service(cluster)
