@@ -119,7 +119,8 @@ async def check(seed):
                 services[change.service]["replicas"] = change.replicas
             told = "\n".join(map(str, story := [*story, change, plan]))
 
-            assert {task.id for task in plan.stopped} == before.keys() - after.keys(), told
+            placed = {id for id, task in before.items() if task.state >= TaskState.ASSIGNED}
+            assert {task.id for task in plan.stopped} == placed - after.keys(), told
             started = [task for id, task in running(after).items() if id not in running(before)]
             planned = [one.task for one in plan.placement.assignments]
             assert count(planned, "slot") == count(started, "slot"), told

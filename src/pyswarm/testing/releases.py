@@ -7,8 +7,7 @@ from typing import Any, TypeVar
 
 from pyswarm.errors import InvalidArgument, SwarmError, shown
 from pyswarm.model.custom_objects.kinds import kind_of_class
-from pyswarm.model.custom_objects.object_codec import ObjectCodec, StoredForm
-from pyswarm.model.custom_objects.type_tags import parse_tagged
+from pyswarm.model.custom_objects.object_codec import ObjectCodec, StoredForm, parse_tagged
 
 Old = TypeVar("Old")
 New = TypeVar("New")
@@ -50,17 +49,17 @@ def check_releases(
             f"the classes are stored as different kinds, {before.name} and {after.name}, so the "
             "new one finds no object; if only this test renames a class, give it its @kind"
         )
+    is_converted = before.version != after.version or before.downgrade or after.downgrade
     for spec, expected in cases:
         if type(spec) is old:
             _check_example(spec, expected, old_codec, new_codec, "new", reads_back=rollback)
         elif rollback:
             _check_example(spec, expected, new_codec, old_codec, "old", reads_back=True)
-            # The old class also stores objects of its own, which lack the new fields.
-            earlier = _read(old_codec, new_codec.write(spec, None))
-            _check_example(earlier, None, old_codec, new_codec, "new", reads_back=True)
+            if not is_converted:  # the old class also stores objects that lack the new fields
+                earlier = _read(old_codec, new_codec.write(spec, None))
+                _check_example(earlier, None, old_codec, new_codec, "new", reads_back=True)
         else:
             _check_example(spec, spec, new_codec, new_codec, "new", reads_back=True)
-    is_converted = before.version != after.version or before.downgrade or after.downgrade
     if all(expected is None for _, expected in cases):
         for spec, _ in cases:
             if type(spec) is old:

@@ -20,6 +20,7 @@ from pyswarm.model.requests import ObjectRead
 
 PATIENCE_S = 30.0  # how long a transaction is repeated
 PAUSE_FIRST_S, PAUSE_MAX_S = 0.01, 0.1
+TURN_S = 0.5  # the next caller goes ahead after this time, since a function may be slow or nested
 STREAK_S, YIELD_S = 0.05, 0.02
 """A process that has just won would always win again, so it pauses after each such streak."""
 
@@ -27,7 +28,8 @@ STREAK_S, YIELD_S = 0.05, 0.02
 @attrs.define
 class _Queue:
     key: Hashable
-    turn: trio.Semaphore = attrs.Factory(lambda: trio.Semaphore(1))
+    line: trio.StrictFIFOLock = attrs.Factory(trio.StrictFIFOLock)
+    turn_ended: trio.Event | None = None
     yields_at: float = 0.0
 
 
@@ -42,6 +44,7 @@ class Contender:
         self._deadline = trio.current_time() + PATIENCE_S
         self._pauses = backoffs(PAUSE_FIRST_S, PAUSE_MAX_S)
         self._held: _Queue | None = None
+        self._turn_ended = trio.Event()
         self._contended: _Queue | None = None  # this reference keeps it during the back-off
         self._has_left = False
 
@@ -55,8 +58,11 @@ class Contender:
         if queue is None or self._held is not None:
             return
         with trio.move_on_at(self._deadline):
-            await queue.turn.acquire()
-            self._held = queue
+            async with queue.line:
+                if queue.turn_ended is not None:
+                    with trio.move_on_after(TURN_S):
+                        await queue.turn_ended.wait()
+                self._held, queue.turn_ended = queue, self._turn_ended
             if self._has_left:  # a task or thread of the function has outlived its caller
                 self.leave()
             elif trio.current_time() >= queue.yields_at:
@@ -81,7 +87,7 @@ class Contender:
         queue, since a steady load of readers would keep it for ever."""
         held, self._held, self._has_left = self._held, None, True
         if held is not None:
-            held.turn.release()
+            self._turn_ended.set()
             is_needed = any(self._key(one.kind, one.where) == held.key for one in overwritten)
             if not is_needed and _queues.get(held.key) is held:
                 del _queues[held.key]

@@ -142,7 +142,8 @@ def status_after(
             name = job.spec.name
             raise InvalidArgument(f"service {name} is not a job, so it has no run to continue")
         return None
-    if items_of(job.spec.task.container) and not items_of(spec.task.container):
+    items, new_items = items_of(job.spec.task.container), items_of(spec.task.container)
+    if items and (not new_items or new_items.secret_id != items.secret_id):
         raise InvalidArgument(
             f"job {spec.name} is a map, whose function would no longer get its items",
             hint="use secret_add in place of secrets, and map another function under another name",

@@ -70,6 +70,7 @@ from pyswarm.model import (
 from pyswarm.model.backoff import ended_by_itself, exited_early
 from pyswarm.model.draining import is_graceful
 from pyswarm.model.mistakes import Mistake
+from pyswarm.model.replace import replace
 from pyswarm.model.step_notes import split_note
 from pyswarm.model.stopping import STOPPED
 from pyswarm.model.strings import abridged

@@ -224,6 +224,21 @@ async def test_a_transaction_that_always_conflicts_gives_up_after_thirty_seconds
         assert (await accounts.modify("a", one_more)).balance > 20
 
 
+async def test_a_slow_transaction_does_not_keep_its_turn_from_quick_ones():
+    async with one_node() as (_, cluster, _):
+        accounts, attempts = cluster.objects(Account), []
+        await accounts.create("a", Account(0))
+
+        async def slow(old):
+            attempts.append(trio.current_time())
+            if len(attempts) < 3:
+                await accounts.modify("a", one_more)
+            return one_more(old)
+
+        assert await accounts.modify("a", slow) == Account(3)
+        assert attempts[-1] - attempts[0] < 2
+
+
 async def test_what_a_transaction_cannot_check_is_refused():
     async with one_node() as (_, cluster, _):
         await cluster.objects(Account).create("a1", Account(0))

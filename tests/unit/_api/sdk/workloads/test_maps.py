@@ -143,7 +143,11 @@ async def test_the_name_identifies_the_results():
             await cluster.map("m", mirror, points, code=[__file__])
         with pytest.raises(InvalidArgument, match="one replica for each of its items"):
             await job.scale(2)
-        assert len(await cluster.secrets.list()) == 1
+        (items,) = await cluster.secrets.list()
+        with pytest.raises(InvalidArgument, match="would no longer get its items"):
+            await cluster.secrets.rotate(items.name, b"other")
+        await job.update(result_limit="16k")
+        assert await (await cluster.map("m", mirror, points)).results()
 
 
 @pytest.mark.parametrize("change", [{"secrets": []}, {"function": double}])
@@ -180,6 +184,7 @@ async def test_the_items_go_with_the_job(has_owner):
     [
         ("abc", {}, "pass a list"),
         ({1, 2}, {}, "pass a list"),
+        ({1: 2}, {}, "pass a list"),
         ([1, "two"], {}, "item 1"),
         (count(), {}, "500,?000"),
         ([1], {"replicas": 2}, "sets replicas itself"),
