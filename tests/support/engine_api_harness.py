@@ -19,8 +19,8 @@ def talk(
 ) -> tuple[Response | Streamed, list[Any]]:
     """Run a request through its handler. Return the response and the requested operations.
 
-    ``answers`` has the result of each operation, keyed by its class or, for ``Host``, by method
-    name. An exception is raised inside the handler, and a function is called with the operation.
+    ``answers`` has the result of each operation, keyed by its class. An exception is raised inside
+    the handler, and a function is called with the operation.
     """
     raw = body if isinstance(body, bytes) else b"" if body is None else json.dumps(body).encode()
     asked: list[Any] = []
@@ -31,7 +31,7 @@ def talk(
         ask = next(conversation)
         while True:
             asked.append(ask)
-            found = (answers or {})[getattr(ask, "verb", type(ask))]
+            found = (answers or {})[type(ask)]
             value = found(ask) if callable(found) else found
             if isinstance(value, SwarmError):
                 ask = conversation.throw(value)

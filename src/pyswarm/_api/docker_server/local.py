@@ -11,7 +11,7 @@ import os
 import secrets
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
-from typing import Any
+from typing import Any, assert_never
 
 import attrs
 import trio
@@ -66,38 +66,40 @@ class LocalNode:
 
     async def answer(self, operation: operations.LocalOperation) -> Any:
         """Return the answer to ``operation``. Raises the executor's errors."""
-        if operation.verb == "networks":
+        if isinstance(operation, operations.ListAttachedNetworks):  # it needs no executor
             return self.networks()
         executor = self._executor()
-        match operation.verb, operation.arguments:
-            case "containers", ():
+        match operation:
+            case operations.ListContainers():
                 return local.Containers(self._clock.realtime(), self.containers())
-            case "signal", (task_id, name):
-                await self._signal(executor, task_id, name)
-            case "stop", (task_id, seconds):
+            case operations.SignalTask(task_id, signal):
+                await self._signal(executor, task_id, signal)
+            case operations.StopTask(task_id, seconds):
                 await self._stop(executor, task_id, seconds)
-            case "remove", (task_id,):
+            case operations.RemoveContainer(task_id):
                 await self._remove(executor, task_id)
-            case "images", ():
-                return images_of(executor)
-            case "volumes", ():
-                return await volumes_of(executor)
-            case "create_volume", (name, labels, options):
-                return await self._create_volume(executor, name, labels, options)
-            case "processes", (task_id, arguments):
+            case operations.ListProcesses(task_id, ps_arguments):
                 if not isinstance(executor, ListsProcesses):
                     raise Unimplemented("tasks of this node are not processes")
-                return await list_processes(await executor.processes(task_id), arguments)
-            case "create_exec", (task_id, container_id, command):
-                return self.execs.create(task_id, container_id, command)
-            case "exec", (exec_id,):
-                return self.execs.show(exec_id)
-            case "start_exec", (exec_id,):
-                await self.execs.start(exec_id)
-            case "resize_exec", (exec_id, rows, columns):
-                self.execs.resize(exec_id, rows, columns)
-            case "remove_volume", (name,):
+                return await list_processes(await executor.processes(task_id), ps_arguments)
+            case operations.ListImages():
+                return images_of(executor)
+            case operations.ListLocalVolumes():
+                return await volumes_of(executor)
+            case operations.CreateLocalVolume(name, labels, driver_options):
+                return await self._create_volume(executor, name, labels, driver_options)
+            case operations.RemoveLocalVolume(name):
                 await _require_volumes(executor).remove_volume(name)
+            case operations.CreateExec(task_id, container_id, command):
+                return self.execs.create(task_id, container_id, command)
+            case operations.ShowExec(exec_id):
+                return self.execs.show(exec_id)
+            case operations.StartExec(exec_id):
+                await self.execs.start(exec_id)
+            case operations.ResizeExec(exec_id, rows, columns):
+                self.execs.resize(exec_id, rows, columns)
+            case _:
+                assert_never(operation)
         return None
 
     def networks(self) -> local.AttachedNetworks:

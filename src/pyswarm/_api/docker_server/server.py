@@ -36,7 +36,13 @@ from pyswarm._base.version import __version__
 from pyswarm._core.agent import Executor
 from pyswarm._core.docker_api import operations
 from pyswarm._core.docker_api.errors import answer_to, failure
-from pyswarm._core.docker_api.host_operations import HostStatus, InitSwarm, JoinSwarm
+from pyswarm._core.docker_api.host_operations import (
+    HostStatus,
+    InitSwarm,
+    JoinSwarm,
+    LeaveSwarm,
+    UnlockSwarm,
+)
 from pyswarm._core.docker_api.messages import Conversation, Response, Streamed
 from pyswarm._core.docker_api.rendering import RenderCache
 from pyswarm._core.docker_api.routes import request_of, route
@@ -215,22 +221,22 @@ class Engine:
                 if not isinstance(self.images, LoginResolver):
                     raise Unavailable("this node has no image resolver")
                 return await self.images.login(operation.server, operation.auth)
-            case operations.HostOperation("status"):
+            case operations.ShowHostStatus():
                 return host.state()
-            case operations.HostOperation("facts"):
+            case operations.ShowHostInfo():
                 root = host.config.state_dir
                 host_info = read_host_info(host.describe(), root, __version__, self.clock)
                 return self._local.with_counts(host_info)
-            case operations.HostOperation("init", arguments):
-                return await host.init(arguments)
-            case operations.HostOperation("join", arguments):
-                return await host.join(arguments)
-            case operations.HostOperation("leave", arguments):
-                return await host.leave(force=arguments.force)
-            case operations.HostOperation("unlock", arguments):
-                return await host.unlock(arguments.key)
-            case operations.LocalOperation():
-                return await self._local.answer(operation)
+            case InitSwarm():
+                return await host.init(operation)
+            case JoinSwarm():
+                return await host.join(operation)
+            case LeaveSwarm(force):
+                return await host.leave(force=force)
+            case UnlockSwarm(key):
+                return await host.unlock(key)
+        if isinstance(operation, operations.LocalOperation):
+            return await self._local.answer(operation)
         raise AssertionError(f"unknown operation {type(operation).__name__}")
 
     # -- operations of the swarm
@@ -315,7 +321,7 @@ def _is_relayed(operation: Any, error: SwarmError) -> bool:
     """Return whether the managers raised an error. Other errors are the host's own, except a
     refused token."""
     if isinstance(operation, operations.HostOperation):
-        return operation.verb == "join" and error.message == TOKEN_ERROR
+        return isinstance(operation, JoinSwarm) and error.message == TOKEN_ERROR
     is_local = isinstance(
         operation, operations.ResolveImage | operations.LogIn | operations.LocalOperation
     ) or isinstance(error, HostRefusal)

@@ -51,11 +51,17 @@ from pyswarm._core.docker_api.logs import (
 from pyswarm._core.docker_api.lookup import has_name
 from pyswarm._core.docker_api.messages import Conversation, HttpRequest, Response, Route, Streamed
 from pyswarm._core.docker_api.operations import (
-    HostOperation,
+    ListAttachedNetworks,
+    ListContainers,
+    ListLocalVolumes,
+    ListProcesses,
     LiveState,
-    LocalOperation,
     Read,
     ReadLocalLogs,
+    RemoveContainer,
+    ShowHostInfo,
+    SignalTask,
+    StopTask,
     WaitForExit,
     WatchUsage,
 )
@@ -83,7 +89,7 @@ HEALTHS = ("starting", "healthy", "unhealthy", "none")
 
 def find_container(reference: str) -> Generator[Any, Any, Container]:
     """Find a container by id, name or id prefix, or by the id of its task."""
-    local_state: Containers = yield LocalOperation("containers")
+    local_state: Containers = yield ListContainers()
     name = reference.removeprefix("/")
     for container in local_state.all:
         if reference in (container.id, container.task.id) or has_name(container.task, name):
@@ -112,7 +118,7 @@ def _network_names() -> Generator[Any, Any, Names]:
     try:
         names: Names = yield Read(query, stale=True)
     except SwarmError:
-        local_state: AttachedNetworks = yield LocalOperation("networks")
+        local_state: AttachedNetworks = yield ListAttachedNetworks()
         return {network.id: network.spec.name for network in local_state.networks}
     return names
 
@@ -124,7 +130,7 @@ def list_containers(request: HttpRequest) -> Conversation:
     """List the running containers, or with ``all`` also those that have ended."""
     filters = filters_of(request, FILTERS)
     _check_filters(request, filters)
-    local_state: Containers = yield LocalOperation("containers")
+    local_state: Containers = yield ListContainers()
     networks = yield from _network_names()
     state_filters = {"status", "exited", "before", "since"}.intersection(filters)
     includes_ended = is_true(request.param("all")) or bool(state_filters)
@@ -233,7 +239,7 @@ def _matches_filters(container: Container, filters: Filters, networks: Names) ->
 def inspect(request: HttpRequest, reference: str) -> Conversation:
     container = yield from find_container(reference)
     networks = yield from _network_names()
-    volumes: tuple[Volume, ...] = yield LocalOperation("volumes")
+    volumes: tuple[Volume, ...] = yield ListLocalVolumes()
     return json_response(
         container_details(container, networks, {volume.name: volume.path for volume in volumes})
     )
@@ -274,7 +280,7 @@ def top(request: HttpRequest, reference: str) -> Conversation:
     arguments = request.param("ps_args") or "-ef"
     if pid_title := PID_TITLE_PATTERN.search(arguments):
         raise Refused(500, f'specifying "{pid_title[0]}" is not allowed')
-    listing: ProcessListing = yield LocalOperation("processes", (container.task.id, arguments))
+    listing: ProcessListing = yield ListProcesses(container.task.id, arguments)
     return json_response(
         {"Processes": [list(row) for row in listing.rows], "Titles": list(listing.titles)}
     )
@@ -292,7 +298,7 @@ def usage(request: HttpRequest, reference: str) -> Conversation:
     is_stream, one_shot = is_true(request.param("stream", "1")), is_true(request.param("one-shot"))
     if is_stream and one_shot:
         raise Refused(400, "cannot have stream=true and one-shot=true")
-    host_info: HostInfo = yield HostOperation("facts")
+    host_info: HostInfo = yield ShowHostInfo()
     if state_of(container) != "running":
         return json_response(show_usage(container, host_info, None, None))
 
@@ -313,7 +319,7 @@ def kill(request: HttpRequest, reference: str) -> Conversation:
     try:
         container = yield from find_container(reference)
         check_running(container, request)
-        yield LocalOperation("signal", (container.task.id, signal))
+        yield SignalTask(container.task.id, signal)
     except Refused as refused:
         raise Refused(refused.status, prefix + refused.message) from None
     except InvalidArgument as unknown:  # an unknown signal
@@ -329,7 +335,7 @@ def stop(request: HttpRequest, reference: str) -> Conversation:
         return Response(304)
     text = request.param("t")
     seconds = float(text) if text.isascii() and text.isdigit() and len(text) < 9 else None
-    yield LocalOperation("stop", (container.task.id, seconds))
+    yield StopTask(container.task.id, seconds)
     return Response(204)
 
 
@@ -347,7 +353,7 @@ def remove(request: HttpRequest, reference: str) -> Conversation:
             else f"cannot remove container {reference!r}: container is running: stop the container "
             "before removing or force remove",
         )
-    yield LocalOperation("remove", (container.task.id,))
+    yield RemoveContainer(container.task.id)
     return Response(204)
 
 

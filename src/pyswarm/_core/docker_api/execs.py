@@ -17,7 +17,14 @@ from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.local import Containers, Exec, ExecOutput
 from pyswarm._core.docker_api.logs import attached_stream, framed
 from pyswarm._core.docker_api.messages import Conversation, HttpRequest, Response, Route
-from pyswarm._core.docker_api.operations import LocalOperation, RunExec
+from pyswarm._core.docker_api.operations import (
+    CreateExec,
+    ListContainers,
+    ResizeExec,
+    RunExec,
+    ShowExec,
+    StartExec,
+)
 from pyswarm._core.docker_api.rendering import json_response
 from pyswarm.model.engine import Command
 
@@ -65,7 +72,7 @@ def create(request: HttpRequest, reference: str) -> Conversation:
         stderr=body.get("AttachStderr", False),
         detach_keys=body.get("DetachKeys", ""),
     )
-    id = yield LocalOperation("create_exec", (container.task.id, container.id, command))
+    id = yield CreateExec(container.task.id, container.id, command)
     return json_response({"Id": id}, 201)
 
 
@@ -78,7 +85,7 @@ def start(request: HttpRequest, id: str) -> Conversation:
     if execution.has_started:
         raise Refused(409, f"Error: Exec command {id} is already running")
     if body.get("Detach"):
-        yield LocalOperation("start_exec", (execution.id,))
+        yield StartExec(execution.id)
         return Response(200)
     tty = body.get("Tty", False)
 
@@ -121,12 +128,12 @@ def resize(request: HttpRequest, id: str) -> Conversation:
     execution = yield from _find_runnable(request, id)
     if not execution.is_running:
         raise Refused(409, f"exec process {id} is not running")
-    yield LocalOperation("resize_exec", (execution.id, rows, columns))
+    yield ResizeExec(execution.id, rows, columns)
     return Response(200)
 
 
 def _find(id: str) -> Generator[Any, Any, Exec]:
-    execution: Exec | None = yield LocalOperation("exec", (id,))
+    execution: Exec | None = yield ShowExec(id)
     if execution is None:
         raise Refused(404, f"No such exec instance: {id}")
     return execution
@@ -135,7 +142,7 @@ def _find(id: str) -> Generator[Any, Any, Exec]:
 def _find_runnable(request: HttpRequest, id: str) -> Generator[Any, Any, Exec]:
     """Find a command whose task is running. That can change after the handler's next ``yield``."""
     execution = yield from _find(id)
-    local_state: Containers = yield LocalOperation("containers")
+    local_state: Containers = yield ListContainers()
     for container in local_state.all:
         if container.task.id == execution.task_id:
             check_running(container, request)

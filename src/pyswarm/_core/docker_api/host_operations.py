@@ -1,10 +1,9 @@
 """The operations on a host, such as joining a swarm, with their errors.
 
-A *host* is a process that can become a node of a swarm, as dockerd is for swarm mode. These values
-are the arguments of ``HostOperation(verb, arguments)`` in
-:mod:`pyswarm._core.docker_api.operations`; :class:`pyswarm._api.daemon.Host` performs them. The
-error messages are the Docker Engine's, but outside the Engine API they name pyswarm's commands. In
-the Engine API, each :class:`HostRefusal` is *service unavailable* (503), whatever its code.
+A *host* is a process that can become a node of a swarm, as dockerd is for swarm mode. Handlers of
+the Engine API yield these values, and :class:`pyswarm._api.daemon.Host` performs them. The error
+messages are the Docker Engine's, but outside the Engine API they name pyswarm's commands. In the
+Engine API, each :class:`HostRefusal` is *service unavailable* (503), whatever its code.
 """
 
 from __future__ import annotations
@@ -125,7 +124,7 @@ class InvalidDataPathPort(InvalidArgument):
         super().__init__(f"Datapath port number is not in valid range ({low}-{high}) : {port}")
 
 
-# -- arguments
+# -- operations
 
 
 @attrs.frozen(kw_only=True)

@@ -15,7 +15,7 @@ from pyswarm._core.docker_api.container_view import image_id
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.filters import filters_of
 from pyswarm._core.docker_api.messages import Conversation, HttpRequest, Response, Route
-from pyswarm._core.docker_api.operations import LocalOperation
+from pyswarm._core.docker_api.operations import ListImages
 from pyswarm._core.docker_api.rendering import ZERO_TIME, document, json_response
 from pyswarm._core.docker_api.versions import is_legacy_version
 from pyswarm.errors import InvalidArgument
@@ -28,7 +28,7 @@ ID = "sha256:"
 
 def images() -> Generator[Any, Any, Mapping[str, Image]]:
     """Return the executor's images by full name: ``busybox:latest``."""
-    known_images: Mapping[str, Image] = yield LocalOperation("images")
+    known_images: Mapping[str, Image] = yield ListImages()
     return {with_tag(name): image for name, image in known_images.items()}
 
 

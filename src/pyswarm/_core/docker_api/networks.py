@@ -47,11 +47,13 @@ from pyswarm._core.docker_api.network_view import (
     show_network_on_worker,
 )
 from pyswarm._core.docker_api.operations import (
-    HostOperation,
+    ListAttachedNetworks,
+    ListContainers,
     LiveState,
-    LocalOperation,
     Read,
     ReadInSteps,
+    ShowHostInfo,
+    ShowHostStatus,
     SteppedQuery,
     Submit,
 )
@@ -139,8 +141,8 @@ def inspect(request: HttpRequest, reference: str) -> Conversation:
 
 
 def _inspect_on_worker(network_id: str, version: ApiVersion) -> Generator[Any, Any, bytes]:
-    attached: AttachedNetworks = yield LocalOperation("networks")
-    containers: Containers = yield LocalOperation("containers")
+    attached: AttachedNetworks = yield ListAttachedNetworks()
+    containers: Containers = yield ListContainers()
     tasks = [*(container.task for container in containers.all), *attached.attachments]
     for network in attached.networks:
         if network.id == network_id and attached.node is not None:
@@ -164,14 +166,14 @@ def _all_networks(
         query = _swarm_networks(version, False, only_attached=True)
         swarm_networks = yield ReadInSteps(query, stale=True)
     except SwarmError:  # this node is not a manager
-        attached: AttachedNetworks = yield LocalOperation("networks")
+        attached: AttachedNetworks = yield ListAttachedNetworks()
         swarm_networks = []
         for network in attached.networks:
             row = fragment(show_attached_network_row(network, version))
             swarm_networks.append(
                 ListedNetwork(network.id, network.spec, SCOPE, is_used=True, json=row)
             )
-    status: HostStatus = yield HostOperation("status")
+    status: HostStatus = yield ShowHostStatus()
     is_node = status.state is HostState.ACTIVE
     local = [spec for spec in LOCAL if is_node or spec.name != "docker_gwbridge"]
     return swarm_networks + [_listed_local_network(spec, status.node_id, version) for spec in local]
@@ -298,7 +300,7 @@ def create(request: HttpRequest) -> Conversation:
         yield Read(lambda reader, _: _check_name_unused(reader, spec.name))
         network: Network = yield Submit(CreateNetwork(spec))
     except HostRefusal:
-        status: HostStatus = yield HostOperation("status")
+        status: HostStatus = yield ShowHostStatus()
         raise _refuse_on_non_manager(request, status) from None
     return json_response({"Id": network.id, "Warning": ""}, 201)
 
@@ -385,7 +387,7 @@ def remove(request: HttpRequest, reference: str) -> Conversation:
 def prune(request: HttpRequest) -> Conversation:
     """Remove all unused networks of the swarm except ``ingress``."""
     filters = filters_of(request, PRUNE_FILTERS)
-    host_info: HostInfo = yield HostOperation("facts")
+    host_info: HostInfo = yield ShowHostInfo()
     is_legacy = is_legacy_version(request.version)
     cutoffs = (_parse_until(word, host_info.now, is_legacy) for word in filters.get("until", ()))
     until = min(cutoffs, default=inf)
@@ -444,7 +446,7 @@ def _refuse_container(status: int, text: str, request: HttpRequest, reference: s
     if not container_reference and is_legacy_version(request.version):
         raise Refused(400, 'invalid name or ID supplied: ""')
     _find_unique((yield from _all_networks(request.version)), reference)
-    containers: Containers = yield LocalOperation("containers")
+    containers: Containers = yield ListContainers()
     for container in containers.all:
         if container_reference and container_reference in (container.id, container.task.name):
             raise Refused(status, text)

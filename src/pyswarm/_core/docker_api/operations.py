@@ -10,16 +10,18 @@ not.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Any, Literal, TypeAlias
+from typing import Any, TypeAlias
 
 import attrs
 
 from pyswarm._base.machine import frozen
 from pyswarm._base.steps import Steps
+from pyswarm._core.docker_api.host_operations import InitSwarm, JoinSwarm, LeaveSwarm, UnlockSwarm
 from pyswarm._core.docker_api.local import ContainerLogOptions
 from pyswarm._core.docker_api.rendering import RenderCache
 from pyswarm._core.store import Reader
 from pyswarm.model import Service, ServiceSpec, SwarmSpec, Task
+from pyswarm.model.engine import Command
 
 
 def _by_version(service: Service) -> Callable[[Task, Reader], bool]:
@@ -171,51 +173,122 @@ class LogsMissing:
 # -- operations of this node, in a swarm or not
 
 
-LocalMethod: TypeAlias = Literal[
-    "containers",
-    "networks",
-    "signal",
-    "stop",
-    "remove",
-    "images",
-    "volumes",
-    "create_volume",
-    "remove_volume",
-    "processes",
-    "create_exec",
-    "exec",
-    "start_exec",
-    "resize_exec",
-]
+@frozen
+class ListContainers:
+    """Returns the ``Containers`` of this node."""
 
 
 @frozen
-class LocalOperation:
-    """An operation of this node's executor. Values are those of
-    :mod:`pyswarm._core.docker_api.local`.
+class ListAttachedNetworks:
+    """Returns the ``AttachedNetworks`` of this node."""
 
-    ============== ======================================= ===========================
-    verb           arguments                               returns
-    ============== ======================================= ===========================
-    containers     none                                    ``Containers``
-    networks       none                                    ``AttachedNetworks``
-    signal         task id, signal's name ("": end it)     None
-    stop           task id, seconds (None: its own grace)  None
-    remove         task id                                 None; what runs is ended
-    images         none                                    ``Image`` s by name
-    volumes        none                                    ``Volume`` s by name
-    create_volume  name (""), labels, driver's options     the ``Volume``
-    remove_volume  name                                    None
-    processes      task id, arguments of ``ps``            ``ProcessListing``
-    create_exec    task id, container's id, ``Command``    the id of an ``Exec``
-    exec           its id                                  the ``Exec``, or None
-    start_exec     its id                                  None, once it has begun
-    resize_exec    its id, rows, columns                   None
-    ============== ======================================= ===========================
-    """
 
-    verb: LocalMethod
-    arguments: tuple[Any, ...] = ()
+@frozen
+class SignalTask:
+    """Send a task the signal of this name, or kill it if the name is empty."""
+
+    task_id: str
+    signal: str
+
+
+@frozen
+class StopTask:
+    """Stop a task, and kill it after ``seconds`` (None: its own grace period)."""
+
+    task_id: str
+    seconds: float | None
+
+
+@frozen
+class RemoveContainer:
+    """Kill a task if it runs, and stop listing it as a container."""
+
+    task_id: str
+
+
+@frozen
+class ListProcesses:
+    """Returns the ``ProcessListing`` of a task."""
+
+    task_id: str
+    ps_arguments: str
+
+
+@frozen
+class ListImages:
+    """Returns the executor's ``Image`` values by name."""
+
+
+@frozen
+class ListLocalVolumes:
+    """Returns the executor's ``Volume`` values."""
+
+
+@frozen
+class CreateLocalVolume:
+    """Create a volume, with a random name if ``name`` is empty; returns the ``Volume``."""
+
+    name: str
+    labels: Mapping[str, str]
+    driver_options: Mapping[str, str]
+
+
+@frozen
+class RemoveLocalVolume:
+    """Remove a volume of the executor."""
+
+    name: str
+
+
+@frozen
+class CreateExec:
+    """Create a command within a task; returns the id of its ``Exec``."""
+
+    task_id: str
+    container_id: str
+    command: Command
+
+
+@frozen
+class ShowExec:
+    """Returns the ``Exec`` with this id, or None."""
+
+    exec_id: str
+
+
+@frozen
+class StartExec:
+    """Start a command without a stream; returns once it has begun."""
+
+    exec_id: str
+
+
+@frozen
+class ResizeExec:
+    """Change the size of a command's terminal."""
+
+    exec_id: str
+    rows: int
+    columns: int
+
+
+LocalOperation: TypeAlias = (
+    ListContainers
+    | ListAttachedNetworks
+    | SignalTask
+    | StopTask
+    | RemoveContainer
+    | ListProcesses
+    | ListImages
+    | ListLocalVolumes
+    | CreateLocalVolume
+    | RemoveLocalVolume
+    | CreateExec
+    | ShowExec
+    | StartExec
+    | ResizeExec
+)
+"""An operation of this node's executor, with the values of :mod:`.local`."""
 
 
 @frozen
@@ -278,24 +351,17 @@ class LogIn:
     """In the form of the X-Registry-Auth header."""
 
 
-HostMethod: TypeAlias = Literal["init", "join", "leave", "unlock", "status", "facts"]
+@frozen
+class ShowHostStatus:
+    """Returns the ``HostStatus``."""
 
 
 @frozen
-class HostOperation:
-    """An operation of this host, in a swarm or not.
+class ShowHostInfo:
+    """Returns the ``HostInfo``."""
 
-    ======== =========================================== =====================
-    verb     arguments (:mod:`pyswarm._core.docker_api.host_operations`)      returns
-    ======== =========================================== =====================
-    init     ``InitSwarm``                               this node's id
-    join     ``JoinSwarm``                               None
-    leave    ``LeaveSwarm``                              None
-    unlock   ``UnlockSwarm``                             None
-    status   none                                        ``HostStatus``
-    facts    none                                        ``HostInfo``
-    ======== =========================================== =====================
-    """
 
-    verb: HostMethod
-    arguments: Any = attrs.field(default=None, repr=False)
+HostOperation: TypeAlias = (
+    InitSwarm | JoinSwarm | LeaveSwarm | UnlockSwarm | ShowHostStatus | ShowHostInfo
+)
+"""An operation of this host, in a swarm or not."""

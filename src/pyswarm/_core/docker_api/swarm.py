@@ -19,7 +19,7 @@ from pyswarm._core.docker_api.host_operations import (
     UnlockSwarm,
 )
 from pyswarm._core.docker_api.messages import EMPTY_OK, Conversation, HttpRequest, Response, Route
-from pyswarm._core.docker_api.operations import ChangeSwarm, HostOperation, Read, ShowUnlockKey
+from pyswarm._core.docker_api.operations import ChangeSwarm, Read, ShowHostStatus, ShowUnlockKey
 from pyswarm._core.docker_api.rendering import json_response
 from pyswarm._core.docker_api.swarm_spec import given_settings, spec_from, spec_json
 from pyswarm.errors import AlreadyInSwarm, InvalidArgument
@@ -74,20 +74,17 @@ def init(request: HttpRequest) -> Conversation:
     settings = spec_from(spec)
     availability = _availability(body)
     _check_settings(settings)
-    node_id = yield HostOperation(
-        "init",
-        InitSwarm(
-            listen_addr=listen,
-            advertise_addr=body.get("AdvertiseAddr", ""),
-            data_path_addr=body.get("DataPathAddr", ""),
-            data_path_port=body.get("DataPathPort", 0),
-            default_addr_pools=pools or DEFAULT_POOLS,
-            subnet_size=size,
-            force_new_cluster=body.get("ForceNewCluster", False),
-            availability=availability,
-            spec=settings,
-            given=tuple(given_settings(spec)),
-        ),
+    node_id = yield InitSwarm(
+        listen_addr=listen,
+        advertise_addr=body.get("AdvertiseAddr", ""),
+        data_path_addr=body.get("DataPathAddr", ""),
+        data_path_port=body.get("DataPathPort", 0),
+        default_addr_pools=pools or DEFAULT_POOLS,
+        subnet_size=size,
+        force_new_cluster=body.get("ForceNewCluster", False),
+        availability=availability,
+        spec=settings,
+        given=tuple(given_settings(spec)),
     )
     return json_response(node_id)
 
@@ -103,7 +100,7 @@ def _check_settings(spec: SwarmSpec) -> None:
 
 def _check_not_in_swarm() -> Any:
     """Raise ``AlreadyInSwarm`` if this host is in a swarm. Docker checks this first."""
-    status: HostStatus = yield HostOperation("status")
+    status: HostStatus = yield ShowHostStatus()
     if status.state is not HostState.INACTIVE:
         raise AlreadyInSwarm()
 
@@ -133,29 +130,26 @@ def join(request: HttpRequest) -> Conversation:
         raise Refused(400, "at least 1 RemoteAddr is required to join")
     if "" in remotes:
         raise Refused(400, 'invalid remoteAddr "": invalid empty address')
-    yield HostOperation(
-        "join",
-        JoinSwarm(
-            listen_addr=listen,
-            remote_addrs=remotes,
-            token=body.get("JoinToken", ""),
-            advertise_addr=body.get("AdvertiseAddr", ""),
-            data_path_addr=body.get("DataPathAddr", ""),
-            availability=_availability(body),
-        ),
+    yield JoinSwarm(
+        listen_addr=listen,
+        remote_addrs=remotes,
+        token=body.get("JoinToken", ""),
+        advertise_addr=body.get("AdvertiseAddr", ""),
+        data_path_addr=body.get("DataPathAddr", ""),
+        availability=_availability(body),
     )
     return EMPTY_OK
 
 
 def leave(request: HttpRequest) -> Conversation:
     """Leave the swarm; a manager needs ``force``."""
-    yield HostOperation("leave", LeaveSwarm(is_true(request.param("force"))))
+    yield LeaveSwarm(is_true(request.param("force")))
     return EMPTY_OK
 
 
 def unlock(request: HttpRequest) -> Conversation:
     body = decode(request, UNLOCK)
-    yield HostOperation("unlock", UnlockSwarm(body.get("UnlockKey", "")))
+    yield UnlockSwarm(body.get("UnlockKey", ""))
     return EMPTY_OK
 
 

@@ -11,7 +11,7 @@ from pyswarm._core.docker_api.events import events
 from pyswarm._core.docker_api.host_info import HostInfo
 from pyswarm._core.docker_api.host_operations import HostState, HostStatus, docker_wording
 from pyswarm._core.docker_api.messages import Conversation, HttpRequest, Response, Route
-from pyswarm._core.docker_api.operations import HostOperation, LiveState, Read
+from pyswarm._core.docker_api.operations import LiveState, Read, ShowHostInfo, ShowHostStatus
 from pyswarm._core.docker_api.rendering import format_time, json_response
 from pyswarm._core.docker_api.swarm import swarm_json
 from pyswarm._core.docker_api.versions import (
@@ -46,7 +46,7 @@ def ping(request: HttpRequest) -> Conversation:
     """Answer ``OK``, with the node's state in a header for newer clients."""
     headers = NOT_CACHED
     if not is_legacy_version(request.version):
-        status = yield HostOperation("status")
+        status = yield ShowHostStatus()
         headers += (("Swarm", _swarm_header(status)), ("Builder-Version", ""))
     body = b"OK" if request.method == "GET" else b""
     return Response(200, body, "text/plain; charset=utf-8", headers)
@@ -63,7 +63,7 @@ def _swarm_header(status: HostStatus) -> str:
 
 def version(request: HttpRequest) -> Conversation:
     """Describe this engine and the API versions that it supports."""
-    host_info: HostInfo = yield HostOperation("facts")
+    host_info: HostInfo = yield ShowHostInfo()
     newest = format_version(MAX_VERSION)
     architecture, _ = parse_architecture(host_info.architecture)
     details = {
@@ -100,8 +100,8 @@ def version(request: HttpRequest) -> Conversation:
 
 def info(request: HttpRequest) -> Conversation:
     """Describe the host and its state in a swarm."""
-    host_info: HostInfo = yield HostOperation("facts")
-    status: HostStatus = yield HostOperation("status")
+    host_info: HostInfo = yield ShowHostInfo()
+    status: HostStatus = yield ShowHostStatus()
     swarm = _node_info(status)
     if status.state is HostState.ACTIVE and status.control_available:
         try:

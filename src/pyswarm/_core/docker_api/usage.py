@@ -12,7 +12,7 @@ from pyswarm._core.docker_api.filters import is_true
 from pyswarm._core.docker_api.images import image_row as show_image, images
 from pyswarm._core.docker_api.local import Containers
 from pyswarm._core.docker_api.messages import ApiVersion, Conversation, HttpRequest, Route
-from pyswarm._core.docker_api.operations import LocalOperation
+from pyswarm._core.docker_api.operations import ListContainers, ListLocalVolumes
 from pyswarm._core.docker_api.rendering import json_response
 from pyswarm._core.docker_api.volumes import show_volume
 
@@ -29,8 +29,8 @@ SUMMARIES_SINCE: ApiVersion = (1, 52)
 def disk_usage(request: HttpRequest) -> Conversation:
     """List images, containers and volumes."""
     names = yield from images()
-    containers: Containers = yield LocalOperation("containers")
-    all_volumes = yield LocalOperation("volumes")
+    containers: Containers = yield ListContainers()
+    all_volumes = yield ListLocalVolumes()
     used = Counter(container.spec.image for container in containers.all)
     usage: dict[str, Any] = {
         "LayersSize": 0,

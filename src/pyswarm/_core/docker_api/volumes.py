@@ -17,7 +17,11 @@ from pyswarm._core.docker_api.filters import (
     strict_bool,
 )
 from pyswarm._core.docker_api.messages import ApiVersion, Conversation, HttpRequest, Response, Route
-from pyswarm._core.docker_api.operations import LocalOperation
+from pyswarm._core.docker_api.operations import (
+    CreateLocalVolume,
+    ListLocalVolumes,
+    RemoveLocalVolume,
+)
 from pyswarm._core.docker_api.rendering import format_time, json_response
 from pyswarm._core.docker_api.versions import is_legacy_version
 from pyswarm.errors import FailedPrecondition
@@ -53,7 +57,7 @@ def list_volumes(request: HttpRequest) -> Conversation:
         if strict_bool(word) is None:
             invalid = "Invalid" if is_legacy_version(request.version) else "invalid"
             raise Refused(400, f"{invalid} filter 'dangling=[{word}]'")
-    all_volumes: Sequence[Volume] = yield LocalOperation("volumes")
+    all_volumes: Sequence[Volume] = yield ListLocalVolumes()
     chosen = [show_volume(volume) for volume in all_volumes if _matches_filters(volume, filters)]
     return json_response({"Volumes": chosen, "Warnings": None})
 
@@ -71,7 +75,7 @@ def _matches_filters(volume: Volume, filters: Filters) -> bool:
 
 
 def inspect(request: HttpRequest, name: str) -> Conversation:
-    for volume in (yield LocalOperation("volumes")):
+    for volume in (yield ListLocalVolumes()):
         if volume.name == name:
             return json_response(show_volume(volume))
     raise Refused(404, f"get {name}: no such volume")
@@ -87,20 +91,18 @@ def create(request: HttpRequest) -> Conversation:
         raise Refused(404, f"create {name}: {reason}")
     if not name:
         labels[ANONYMOUS] = ""
-    volume: Volume = yield LocalOperation(
-        "create_volume", (name, labels, body.get("DriverOpts", {}))
-    )
+    volume: Volume = yield CreateLocalVolume(name, labels, body.get("DriverOpts", {}))
     return json_response(show_volume(volume), 201)
 
 
 def remove(request: HttpRequest, name: str) -> Conversation:
     """Delete an unused volume; with ``force``, a missing volume is not an error."""
     if is_true(request.param("force")):
-        all_volumes: Sequence[Volume] = yield LocalOperation("volumes")
+        all_volumes: Sequence[Volume] = yield ListLocalVolumes()
         if not any(volume.name == name for volume in all_volumes):
             return Response(204)
     try:
-        yield LocalOperation("remove_volume", (name,))
+        yield RemoveLocalVolume(name)
     except FailedPrecondition as problem:
         raise Refused(409, problem.message) from None
     return Response(204)
@@ -133,9 +135,9 @@ def prune(request: HttpRequest) -> Conversation:
     """Delete the unused volumes that the request selects."""
     is_pruned = prune_filter(request)
     removed: list[str] = []
-    for volume in (yield LocalOperation("volumes")):
+    for volume in (yield ListLocalVolumes()):
         if is_pruned(volume):
-            yield LocalOperation("remove_volume", (volume.name,))
+            yield RemoveLocalVolume(volume.name)
             removed.append(volume.name)
     return json_response({"VolumesDeleted": removed, "SpaceReclaimed": 0})
 

@@ -100,11 +100,8 @@ class InMemoryApi:
         return answer.status, message
 
     def _answer(self, operation: Any) -> Any:
-        if isinstance(operation, operations.HostOperation):
-            assert operation.verb in ("status", "facts")
-            return self.status if operation.verb == "status" else HostInfo(now=self.desk.now)
-        if isinstance(operation, operations.LocalOperation):
-            return self._local(operation.verb)
+        if isinstance(operation, operations.HostOperation | operations.LocalOperation):
+            return self._local(operation)
         is_stale = isinstance(operation, READS) and operation.stale
         if self.refusal is not None and not (is_stale and self.is_manager):
             raise self.refusal
@@ -132,11 +129,16 @@ class InMemoryApi:
                 return tuple(unmet_limits(spec, self.desk.store))
         raise AssertionError(f"not answered: {operation}")
 
-    def _local(self, verb: str) -> Any:
-        """Answer a node-local operation, which needs no manager."""
-        if verb == "networks":
-            return self.attached_networks
-        assert verb == "containers"
+    def _local(self, operation: Any) -> Any:
+        """Answer an operation of the host or the node, which needs no manager."""
+        match operation:
+            case operations.ShowHostStatus():
+                return self.status
+            case operations.ShowHostInfo():
+                return HostInfo(now=self.desk.now)
+            case operations.ListAttachedNetworks():
+                return self.attached_networks
+        assert operation == operations.ListContainers()
         tasks = self.desk.store.tasks_of_node(SELF)
         return Containers(0.0, tuple([Container(task=task, node_id=SELF) for task in tasks]))
 

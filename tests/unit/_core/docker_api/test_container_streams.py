@@ -20,10 +20,12 @@ from pyswarm._core.docker_api.local import (
 from pyswarm._core.docker_api.logs import MULTIPLEXED, RAW
 from pyswarm._core.docker_api.messages import Response, Streamed
 from pyswarm._core.docker_api.operations import (
-    LocalOperation,
+    ListContainers,
+    ListProcesses,
     LogsMissing,
     Read,
     ReadLocalLogs,
+    ShowHostInfo,
     WaitForExit,
     WatchUsage,
 )
@@ -58,9 +60,9 @@ HERE = Containers(NOW, (LINES, TTY, ENDED, SILENT))
 
 def ask(method: str, target: str) -> tuple[Response | Streamed, list[Any]]:
     answers = {
-        "containers": HERE,
-        "processes": TABLE,
-        "facts": HostInfo(cpus=2, memory=4 << 30),
+        ListContainers: HERE,
+        ListProcesses: TABLE,
+        ShowHostInfo: HostInfo(cpus=2, memory=4 << 30),
         Read: Unavailable("no manager"),
     }
     return talk(method, target, None, answers)
@@ -115,9 +117,9 @@ def test_top_lists_the_processes_of_a_task() -> None:
         200,
         {"Titles": ["UID", "PID", "CMD"], "Processes": [["root", "7", "sleep 9"]]},
     )
-    assert asked[-1] == LocalOperation("processes", ("t1", "-ef"))
+    assert asked[-1] == ListProcesses("t1", "-ef")
     _, asked = ask("GET", "/containers/t1/top?ps_args=-o+pid,cmd")
-    assert asked[-1] == LocalOperation("processes", ("t1", "-o pid,cmd"))
+    assert asked[-1] == ListProcesses("t1", "-o pid,cmd")
     for version, word in (("1.41", "Container"), ("1.50", "container")):
         refused = told(ask("GET", f"/v{version}/containers/t3/top")[0])
         assert refused == (409, f"{word} {ENDED.id} is not running")

@@ -11,7 +11,14 @@ from pyswarm._core.docker_api.execs import NO_COMMAND, PRIVILEGED
 from pyswarm._core.docker_api.local import Container, Containers, Exec, ExecOutput
 from pyswarm._core.docker_api.logs import MULTIPLEXED, RAW
 from pyswarm._core.docker_api.messages import Response, Streamed
-from pyswarm._core.docker_api.operations import LocalOperation, RunExec
+from pyswarm._core.docker_api.operations import (
+    CreateExec,
+    ListContainers,
+    ResizeExec,
+    RunExec,
+    ShowExec,
+    StartExec,
+)
 from pyswarm.model import ContainerSpec, Task, TaskSpec, TaskState
 from pyswarm.model.engine import Command
 from support.engine_api_harness import talk, told
@@ -33,8 +40,8 @@ CREATED = Exec(id=ID, task_id="t1", container_id=RUNS.id, command=WISH)
 def ask(
     method: str, target: str, body: Any = None, known: Exec | None = CREATED
 ) -> tuple[Response | Streamed, list[Any]]:
-    answers = {"containers": HERE, "create_exec": ID, "exec": known}
-    return talk(method, target, body, {**answers, "start_exec": None, "resize_exec": None})
+    answers = {ListContainers: HERE, CreateExec: ID, ShowExec: known}
+    return talk(method, target, body, {**answers, StartExec: None, ResizeExec: None})
 
 
 def refused(method: str, target: str, body: Any = None, known: Exec | None = CREATED) -> Any:
@@ -66,7 +73,7 @@ def test_exec_create_returns_an_id_and_passes_on_the_command() -> None:
         stdout=True,
         detach_keys="ctrl-x",
     )
-    assert asked[-1] == LocalOperation("create_exec", ("t1", RUNS.id, command))
+    assert asked[-1] == CreateExec("t1", RUNS.id, command)
     assert "-c" not in repr(command) and "A=1" not in repr(command)
 
 
@@ -112,7 +119,7 @@ def test_attached_exec_start_streams_on_the_connection() -> None:
 def test_detached_exec_start_returns_at_once() -> None:
     answer, asked = ask("POST", f"/exec/{ID}/start", {"Detach": True})
     assert told(answer)[0] == 200
-    assert asked[-1] == LocalOperation("start_exec", (ID,))
+    assert asked[-1] == StartExec(ID)
 
 
 @pytest.mark.parametrize(
@@ -168,7 +175,7 @@ def test_exec_inspect_shows_state_and_exit_code() -> None:
 def test_exec_resize_validates_and_forwards_the_size() -> None:
     runs = attrs.evolve(CREATED, has_started=True)
     answer, asked = ask("POST", f"/exec/{ID}/resize?h=24&w=80", known=runs)
-    assert (told(answer)[0], asked[-1]) == (200, LocalOperation("resize_exec", (ID, 24, 80)))
+    assert (told(answer)[0], asked[-1]) == (200, ResizeExec(ID, 24, 80))
     assert refused("POST", f"/exec/{ID}/resize?h=x&w=80", known=runs)[0] == 400
     assert refused("POST", f"/exec/{ID}/resize?h=70000&w=80", known=runs)[0] == 400
     assert refused("POST", f"/exec/{ID}/resize?h=24&w=80")[0] == 409

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+from typing import Any, get_args
 from urllib.parse import quote
 
 import pytest
@@ -15,7 +15,19 @@ from pyswarm._core.docker_api.container_view import format_duration
 from pyswarm._core.docker_api.local import Container, ContainerLogOptions, Containers, container_id
 from pyswarm._core.docker_api.logs import MULTIPLEXED, RAW
 from pyswarm._core.docker_api.messages import Response, Streamed
-from pyswarm._core.docker_api.operations import LocalOperation, Read, ReadLocalLogs, WaitForExit
+from pyswarm._core.docker_api.operations import (
+    CreateLocalVolume,
+    ListContainers,
+    ListImages,
+    ListLocalVolumes,
+    LocalOperation,
+    Read,
+    ReadLocalLogs,
+    RemoveContainer,
+    SignalTask,
+    StopTask,
+    WaitForExit,
+)
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.model import (
     ContainerSpec,
@@ -80,22 +92,15 @@ class Node:
         self.error: Exception | None = None
 
     def local(self, ask: LocalOperation) -> Any:
-        self.asked.append((ask.verb, *ask.arguments))
-        if self.error is not None and ask.verb not in ("containers", "volumes", "images"):
-            return self.error
-        found = {"containers": self.here, "images": self.images, "volumes": self.volumes}
-        return found.get(ask.verb, self.volumes[1] if ask.verb == "create_volume" else None)
+        self.asked.append(ask)
+        lists = {ListContainers: self.here, ListImages: self.images, ListLocalVolumes: self.volumes}
+        if type(ask) in lists:
+            return lists[type(ask)]
+        return self.error or (self.volumes[1] if isinstance(ask, CreateLocalVolume) else None)
 
     def talk(self, method: str, target: str, body: Any = None) -> Response | Streamed:
-        answers = {
-            LocalOperation: self.local,
-            "containers": self.local,
-            Read: {"net1": "my-network"},
-        }
-        answers |= dict.fromkeys(
-            ("signal", "stop", "remove", "images", "volumes", "create_volume", "remove_volume"),
-            self.local,
-        )
+        answers = dict.fromkeys(get_args(LocalOperation), self.local)
+        answers |= {Read: {"net1": "my-network"}}
         return talk(method, target, body, answers)[0]
 
     def told(self, method: str, target: str, body: Any = None) -> tuple[int, Any]:
@@ -222,8 +227,8 @@ def test_containers_can_be_stopped_and_killed_but_not_created(node: Node) -> Non
     assert node.told("POST", "/containers/t1/kill?signal=SIGHUP")[0] == 204
     assert node.told("POST", "/containers/t1/stop?t=3")[0] == 204
     assert node.told("DELETE", "/containers/t1?force=1")[0] == 204
-    done = [one for one in node.asked if one[0] != "containers"]
-    assert done == [("signal", "t1", "SIGHUP"), ("stop", "t1", 3.0), ("remove", "t1")]
+    done = [one for one in node.asked if one != ListContainers()]
+    assert done == [SignalTask("t1", "SIGHUP"), StopTask("t1", 3.0), RemoveContainer("t1")]
     assert node.told("POST", "/containers/t2/stop")[0] == 304
     assert node.told("POST", "/v1.41/containers/t2/kill") == (
         409,
@@ -343,10 +348,10 @@ def test_volumes_are_listed_created_and_removed(node: Node) -> None:
     assert node.told("GET", "/volumes/used")[1]["Mountpoint"] == "/v/used"
     assert node.told("GET", "/volumes/nosuch") == (404, "get nosuch: no such volume")
     assert node.told("POST", "/volumes/create", {"Name": "idle", "Labels": {"a": "b"}})[0] == 201
-    assert node.asked[-1] == ("create_volume", "idle", {"a": "b"}, {})
+    assert node.asked[-1] == CreateLocalVolume("idle", {"a": "b"}, {})
     options = {"type": "tmpfs", "device": "tmpfs"}
     assert node.told("POST", "/volumes/create", {"DriverOpts": options})[0] == 201
-    assert node.asked[-1] == ("create_volume", "", {"com.docker.volume.anonymous": ""}, options)
+    assert node.asked[-1] == CreateLocalVolume("", {"com.docker.volume.anonymous": ""}, options)
     assert node.told("GET", "/volumes/used")[1]["Options"] is None
     assert node.told("GET", "/volumes/idle")[1]["Options"] == {"o": "ro"}
     assert node.told("POST", "/volumes/create", {"Name": "x", "Driver": "nfs"})[0] == 404

@@ -17,6 +17,7 @@ from pyswarm._core.docker_api.host_operations import (
     HostStatus,
     InitSwarm,
     JoinSwarm,
+    LeaveSwarm,
     NoManager,
     RemoteManager,
 )
@@ -27,6 +28,8 @@ from pyswarm._core.docker_api.operations import (
     LiveState,
     Read,
     ResolveImage,
+    ShowHostInfo,
+    ShowHostStatus,
     ShowUnlockKey,
 )
 from pyswarm._core.store import Change, Commit, Store
@@ -110,16 +113,16 @@ def test_ping_reports_the_swarm_state_in_a_header() -> None:
     assert isinstance(answer, Response)
     assert (answer.status, answer.body, asked) == (200, b"OK", [])
     assert dict(answer.headers)["Cache-Control"] == "no-cache, no-store, must-revalidate"
-    answer, _ = talk("HEAD", "/_ping", answers={"status": MANAGER})
+    answer, _ = talk("HEAD", "/_ping", answers={ShowHostStatus: MANAGER})
     assert isinstance(answer, Response)
     assert (answer.body, dict(answer.headers)["Swarm"]) == (b"", "active/manager")
     for status, word in ((WORKER, "active/worker"), (INACTIVE, "inactive")):
-        answer, _ = talk("GET", "/_ping", answers={"status": status})
+        answer, _ = talk("GET", "/_ping", answers={ShowHostStatus: status})
         assert dict(answer.headers)["Swarm"] == word
 
 
 def test_version_has_the_recorded_shape() -> None:
-    status, found = told(talk("GET", "/v1.41/version", answers={"facts": FACTS})[0])
+    status, found = told(talk("GET", "/v1.41/version", answers={ShowHostInfo: FACTS})[0])
     wanted = recorded("version")
     wanted["Components"] = wanted["Components"][:1]
     assert (status, shape(found)) == (200, shape(wanted))
@@ -128,7 +131,9 @@ def test_version_has_the_recorded_shape() -> None:
 
 def info(status: HostStatus, answers: Any = None) -> Any:
     answer, _ = talk(
-        "GET", "/v1.41/info", answers={"facts": FACTS, "status": status, **(answers or {})}
+        "GET",
+        "/v1.41/info",
+        answers={ShowHostInfo: FACTS, ShowHostStatus: status, **(answers or {})},
     )
     code, found = told(answer)
     assert code == 200
@@ -175,7 +180,7 @@ def test_info_without_a_leader_says_why() -> None:
 def test_the_drivers_are_those_of_the_nodes_description() -> None:
     named = (("Log", "local"), ("Log", "json-file"), ("Network", "overlay"), ("Volume", "local"))
     facts = HostInfo(plugins=tuple(Plugin(*one) for one in named))
-    found = info(INACTIVE, {"facts": facts})["Plugins"]
+    found = info(INACTIVE, {ShowHostInfo: facts})["Plugins"]
     assert list(found.items()) == [
         ("Volume", ["local"]),
         ("Network", ["overlay"]),
@@ -188,7 +193,7 @@ def test_generic_resources_are_shown_in_discrete_and_named_form() -> None:
     facts = HostInfo(
         generic_resources=(GenericResource("gpu", 2), GenericResource("card", names=("a", "b")))
     )
-    found = info(INACTIVE, {"facts": facts})["GenericResources"]
+    found = info(INACTIVE, {ShowHostInfo: facts})["GenericResources"]
     assert found == [
         {"DiscreteResourceSpec": {"Kind": "gpu", "Value": 2}},
         {"NamedResourceSpec": {"Kind": "card", "Value": "a"}},
@@ -255,9 +260,11 @@ def test_init_passes_everything_on() -> None:
         "AutoLockManagers": True,
         "Spec": {"Orchestration": {"TaskHistoryRetentionLimit": 3}},
     }
-    answer, asked = talk("POST", "/v1.41/swarm/init", body, {"status": INACTIVE, "init": "n1"})
+    answer, asked = talk(
+        "POST", "/v1.41/swarm/init", body, {ShowHostStatus: INACTIVE, InitSwarm: "n1"}
+    )
     assert told(answer) == (200, "n1")
-    wish = asked[-1].arguments
+    wish = asked[-1]
     assert isinstance(wish, InitSwarm)
     assert (wish.data_path_port, wish.subnet_size, wish.availability) == (7777, 26, "drain")
     assert (wish.spec.autolock, wish.spec.task_history_retention_limit) == (True, 3)
@@ -307,35 +314,37 @@ def test_init_passes_everything_on() -> None:
 def test_invalid_init_and_join_requests_are_rejected(
     path: str, body: Any, status: int, text: str
 ) -> None:
-    answer, _ = talk("POST", f"/v1.41/swarm/{path}", body, {"status": INACTIVE})
+    answer, _ = talk("POST", f"/v1.41/swarm/{path}", body, {ShowHostStatus: INACTIVE})
     assert told(answer) == (status, text)
 
 
 def test_bare_port_listens_on_all_addresses() -> None:
-    answers = {"status": INACTIVE, "init": "n1"}
+    answers = {ShowHostStatus: INACTIVE, InitSwarm: "n1"}
     _, asked = talk("POST", "/v1.41/swarm/init", {"ListenAddr": ":2377"}, answers)
-    assert asked[-1].arguments.listen_addr == "0.0.0.0:2377"
+    assert asked[-1].listen_addr == "0.0.0.0:2377"
 
 
 @pytest.mark.parametrize("path", ["init", "join"])
 def test_already_in_a_swarm_error_takes_precedence(path: str) -> None:
     locked = HostStatus(state=HostState.LOCKED)
-    status, text = told(talk("POST", f"/v1.41/swarm/{path}", {}, {"status": locked})[0])
+    status, text = told(talk("POST", f"/v1.41/swarm/{path}", {}, {ShowHostStatus: locked})[0])
     assert (status, text[:42]) == (503, "This node is already part of a swarm. Use ")
 
 
 def test_join_passes_everything_on() -> None:
     body = {"ListenAddr": "l", "RemoteAddrs": ["r"], "JoinToken": "t", "AdvertiseAddr": "a"}
-    answer, asked = talk("POST", "/v1.41/swarm/join", body, {"status": INACTIVE, "join": None})
+    answer, asked = talk(
+        "POST", "/v1.41/swarm/join", body, {ShowHostStatus: INACTIVE, JoinSwarm: None}
+    )
     assert told(answer) == (200, None)
     wish = JoinSwarm(listen_addr="l", remote_addrs=("r",), token="t", advertise_addr="a")
-    assert asked[-1].arguments == wish
+    assert asked[-1] == wish
 
 
 @pytest.mark.parametrize(("query", "force"), [("", False), ("?force=1", True), ("?force=0", False)])
 def test_leave_passes_on_the_force_flag(query: str, force: bool) -> None:
-    answer, asked = talk("POST", f"/v1.41/swarm/leave{query}", answers={"leave": None})
-    assert (told(answer), asked[0].arguments.force) == ((200, None), force)
+    answer, asked = talk("POST", f"/v1.41/swarm/leave{query}", answers={LeaveSwarm: None})
+    assert (told(answer), asked[0].force) == ((200, None), force)
 
 
 # -- images
