@@ -23,6 +23,13 @@ RELEASED = {
         'Node moved to "unknown" state due to leadership change in cluster, a'
         "nd has not answered the new leader"
     ),
+    "EXITED": "task: non-zero exit",
+    "OUT_OF_MEMORY": "out of memory",
+    "PREEMPTED_BY": "preempted by ",
+    "MESSAGE_GANG": "the gang needs room for all its tasks at once",
+    "STICKY_WAIT": "the sticky slot waits for",
+    "AUTOMATIC_ROLLBACK": "update rolled back",
+    "LAST_GOOD_ROLLBACK": "manually requested rollback to the last good spec",
 }
 
 

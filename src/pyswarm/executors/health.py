@@ -22,7 +22,6 @@ from pyswarm._core.agent.abilities import HasImageChecks, ReachesTasks
 from pyswarm._core.agent.executor import Executor, Exited, Started
 from pyswarm._core.agent.health import (
     UNHEALTHY_CODE,
-    UNHEALTHY_REASON,
     Health,
     HealthState,
     Prober,
@@ -40,6 +39,7 @@ from pyswarm.model.objects import Task
 from pyswarm.model.probes import is_probe
 from pyswarm.model.specs import Healthcheck, PortConfig
 from pyswarm.model.stopping import grace_period_of
+from pyswarm.model.stored_texts import UNHEALTHY_REASON
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 

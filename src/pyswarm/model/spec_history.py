@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from pyswarm.model.causes import RollbackCause, rollback_cause
 from pyswarm.model.mistakes import Mistake
 from pyswarm.model.objects import JudgedSpec, Service, SpecHistory
 from pyswarm.model.replace import replace
@@ -11,8 +12,6 @@ from pyswarm.model.specs import ServiceSpec
 from pyswarm.model.states import SpecVerdict
 
 NO_HISTORY = SpecHistory()
-AUTOMATIC_ROLLBACK = "update rolled back"  # how Docker begins the message of such a rollback
-LAST_GOOD_ROLLBACK = "manually requested rollback to the last good spec"
 
 
 def has_same_template(one: ServiceSpec, other: ServiceSpec) -> bool:
@@ -69,13 +68,13 @@ def is_doubtful(service: Service) -> bool:
 def is_rolled_back_automatically(service: Service) -> bool:
     """Return whether a rollback is in progress that a failure has started."""
     status = service.update_status
-    return status is not None and status.message.startswith(AUTOMATIC_ROLLBACK)
+    return status is not None and rollback_cause(status.message) is RollbackCause.AUTOMATIC
 
 
 def may_roll_back_further(service: Service) -> bool:
     """Return whether a rollback is in progress that goes on to a safer spec if its target fails."""
     status = service.update_status
-    wants_good = status is not None and status.message == LAST_GOOD_ROLLBACK
+    wants_good = status is not None and rollback_cause(status.message) is RollbackCause.LAST_GOOD
     return (wants_good or is_rolled_back_automatically(service)) and is_doubtful(service)
 
 
@@ -102,4 +101,5 @@ def idle_rollback_warnings(before: Service, after: Service) -> tuple[str, ...]:
 
 def has_returned_to_last_good(service: Service) -> bool:
     """Return whether the service's last rollback was one to the last good spec."""
-    return service.rolled_back is not None and service.rolled_back.reason == LAST_GOOD_ROLLBACK
+    record = service.rolled_back
+    return record is not None and rollback_cause(record.reason) is RollbackCause.LAST_GOOD

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
+from pyswarm.model.causes import NodeCause, node_cause
 from pyswarm.model.defaults import stop_grace_period
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.states import NodeState
-from pyswarm.model.stored_texts import STOPPED as STOPPED, STOPPING as STOPPING
 
 WITHDRAWAL_S = 2.0  # how long nodes may take to remove a task from its virtual IPs; as in Docker
 
 
 def is_ending_tasks(node: Node) -> bool:
     """Return whether the node has announced its stop, and is waiting for its tasks to end."""
-    return node.state is NodeState.DISCONNECTED and node.message == STOPPING
+    return node.state is NodeState.DISCONNECTED and node_cause(node.message) is NodeCause.STOPPING
 
 
 def grace_period_of(task: Task) -> float:

@@ -1,7 +1,7 @@
 """Messages that are also state: nodes store or send them, and other releases compare them.
 
-Never reword one. To show better words, translate it in ``orchestrator/event_messages.py``. Give a
-new state a field instead of a text.
+Never reword one. To show better words, translate it in ``orchestrator/event_messages.py``. Only
+``causes.py`` reads them. Give a new state a field instead of a text.
 """
 
 UNHEALTHY = "unhealthy"
@@ -38,8 +38,8 @@ INTERRUPTED = "stopped with its node"
 """The saved message of a task that its node stopped in order to shut down."""
 
 WAITS_FOR_DRIVER = ": waiting for a secret driver"
-"""The end of the status message of a task that waits for payloads. It makes the leader fetch them,
-so it is part of the protocol."""
+"""What follows the step in the status message of a task that waits for payloads. It makes the
+leader fetch them, so it is part of the protocol."""
 
 STOPPING = "the node is stopping its tasks"
 STOPPED = "the node was stopped"
@@ -52,3 +52,22 @@ RECONNECTING = 'Node moved to "unknown" state due to leadership change in cluste
 SILENT_MANAGER_MESSAGE = f"{RECONNECTING}, and has not answered the new leader"
 """The status message of a manager whose failure may have caused the election. Such a manager gets
 no new tasks."""
+
+EXITED = "task: non-zero exit"
+"""The beginning of the error of a task whose program has failed."""
+
+OUT_OF_MEMORY = "out of memory"
+"""The reason for the exit of a program that was killed at its memory limit."""
+
+PREEMPTED_BY = "preempted by "
+"""The error of a preempted task, before the name of the service that took its room."""
+
+MESSAGE_GANG = "the gang needs room for all its tasks at once"
+STICKY_WAIT = "the sticky slot waits for"
+"""Parts of the scheduler's reason for a pending task."""
+
+AUTOMATIC_ROLLBACK = "update rolled back"
+"""How Docker begins the message of a rollback that a failure has started."""
+
+LAST_GOOD_ROLLBACK = "manually requested rollback to the last good spec"
+"""The message of a rollback that goes on to a safer spec if its target fails."""

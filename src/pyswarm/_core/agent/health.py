@@ -17,7 +17,6 @@ import re
 from enum import StrEnum
 from typing import Protocol, runtime_checkable
 
-from pyswarm.model.objects import UNHEALTHY_REASON as UNHEALTHY_REASON
 from pyswarm.model.specs import ContainerSpec, Healthcheck
 
 INTERVAL_SECONDS = 30.0

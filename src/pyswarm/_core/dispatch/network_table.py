@@ -19,6 +19,7 @@ from pyswarm._core.dispatch.shared_table import Rows, SharedTable
 from pyswarm._core.dispatch.traffic import traffic_addr
 from pyswarm._core.store import Reader
 from pyswarm.model import Network, Node, NodeState, Service, Task, TaskState
+from pyswarm.model.causes import NodeCause, node_cause
 from pyswarm.model.deferred_updates import in_force
 from pyswarm.model.session import (
     OVERLAY_LABEL,
@@ -28,7 +29,6 @@ from pyswarm.model.session import (
     NetworkService,
     is_loopback,
 )
-from pyswarm.model.stored_texts import NODE_LEFT
 from pyswarm.templating import TemplateError, expand
 from pyswarm.templating.task import task_context
 
@@ -115,7 +115,9 @@ def task_host_names(task: Task, node: Node | None) -> list[str]:
 def is_node_lost(node: Node | None) -> bool:
     """Return whether a node cannot close the connections of its tasks. A node that leaves the swarm
     is down at once, but its tasks still have their grace periods."""
-    return node is None or (node.state is NodeState.DOWN and node.message != NODE_LEFT)
+    if node is None:
+        return True
+    return node.state is NodeState.DOWN and node_cause(node.message) is not NodeCause.LEFT
 
 
 def _host_name(task: Task, node: Node | None) -> str:

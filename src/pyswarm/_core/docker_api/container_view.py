@@ -13,6 +13,7 @@ from pyswarm._core.docker_api.local import Container
 from pyswarm._core.docker_api.rendering import format_time
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import ContainerSpec, Mount, MountType, NetworkAttachment, PortConfig, TaskState
+from pyswarm.model.causes import ErrorCause, error_cause
 from pyswarm.model.host_ports import published_on_host
 from pyswarm.model.images import ImageReference
 from pyswarm.model.strings import quantity
@@ -209,7 +210,7 @@ def _show_state(container: Container) -> dict[str, Any]:
         "Running": is_running,
         "Paused": False,
         "Restarting": False,
-        "OOMKilled": "out of memory" in container.task.err,
+        "OOMKilled": error_cause(container.task.err) is ErrorCause.OUT_OF_MEMORY,
         "Dead": False,
         "Pid": container.task.pid if is_running else 0,
         "ExitCode": container.task.exit_code,

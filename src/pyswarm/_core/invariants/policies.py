@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.store import Change, Commit, Reader
 from pyswarm.model import Availability, Node, NodeState, Service, Task, TaskState
+from pyswarm.model.causes import preemptor
 from pyswarm.model.policies import policy_of, slot_node, untolerated
 from pyswarm.model.sickness import sickness
 from pyswarm.scheduler.matching.constraint import Constraint
@@ -84,7 +85,7 @@ def _check_sticky(
 def _check_preemption(
     view: Reader, service: Service, task: Task, changed: set[str]
 ) -> Iterator[Violation]:
-    winner = view.by_name("service", task.err.removeprefix("preempted by "))
+    winner = view.by_name("service", preemptor(task.err))
     if winner is None or winner.id in changed:
         return
     if policy_of(winner.spec).priority <= policy_of(service.spec).priority:

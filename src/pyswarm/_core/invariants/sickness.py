@@ -12,9 +12,9 @@ from pyswarm._core.node import Published
 from pyswarm._core.orchestrator.fit import meets_constraints
 from pyswarm._core.store import Reader
 from pyswarm.model import Task, TaskState
+from pyswarm.model.causes import EXITS, ErrorCause, error_cause
 from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.sickness import NEEDS, sickness
-from pyswarm.model.stored_texts import NO_IMAGE
 from pyswarm.scheduler.matching.neighbours import on_neighbours
 from pyswarm.scheduler.matching.shape import Needs, needs_of
 
@@ -31,7 +31,7 @@ class SickNodesComeLast:
         nodes = [change for change in commit.changes if change.kind == "node" and change.new]
         for failure in (failure for change in nodes for failure in change.new.failed_starts):
             may_blame = not failure.program.startswith(NEEDS)
-            if may_blame and failure.error.startswith((NO_IMAGE, "task: non-zero exit")):
+            if may_blame and error_cause(failure.error) in (ErrorCause.NO_IMAGE, *EXITS):
                 yield Violation("sick nodes", f"a node is blamed for: {failure.error}")
         if any(change.because.code == "failed-starts" for change in nodes):
             return  # the change may have come after the decision

@@ -27,6 +27,7 @@ from pyswarm.model.backoff import (
     has_started,
     is_sure_not_to_have_run,
 )
+from pyswarm.model.causes import NodeCause, node_cause
 from pyswarm.model.format_gates import ATTEMPTS_FORMAT
 from pyswarm.model.limits import KEEP_OUTPUT
 from pyswarm.model.objects import Node, Service, Tally, Task
@@ -34,7 +35,6 @@ from pyswarm.model.policies import is_sticky_by_label, policy_of, untolerated
 from pyswarm.model.replace import replace
 from pyswarm.model.specs import Global, GlobalJob, RestartPolicy
 from pyswarm.model.states import Availability, EndCause, NodeState, RestartCondition, TaskState
-from pyswarm.model.stored_texts import NODE_LEFT
 from pyswarm.scheduler.matching.group import queued_at
 from pyswarm.scheduler.matching.node import is_up
 from pyswarm.scheduler.matching.shape import has_plugin, needs_of, platform_matches
@@ -70,7 +70,11 @@ def judged_as_stopped(tx: Transaction, task: Task) -> Task:
     """Return a job's task that is being shut down, and count it if its node has crashed."""
     is_running = TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
     node = tx.node(task.node_id) if is_running else None
-    if node is None or node.state is not NodeState.DOWN or node.message == NODE_LEFT:
+    if (
+        node is None
+        or node.state is not NodeState.DOWN
+        or node_cause(node.message) is NodeCause.LEFT
+    ):
         return task
     is_announced = task.cause is EndCause.INTERRUPTED
     if is_announced or task.desired_state is not TaskState.COMPLETE or not counts_attempts(tx):

@@ -49,15 +49,21 @@ from pyswarm.model.backoff import (
     ended_by_itself,
     exited_early,
 )
+from pyswarm.model.causes import (
+    NodeCause,
+    StatusCause,
+    node_cause,
+    status_cause,
+    waits_for_gang,
+    waits_for_sticky_node,
+)
 from pyswarm.model.faults import OUTAGE_CODE, reported_faults
-from pyswarm.model.objects import NODE_LEFT, UNHEALTHY
-from pyswarm.model.policies import STICKY_WAIT, policy_of, untolerated
+from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.pulls import awaits_image
 from pyswarm.model.replicas import has_stopped, replica_policy
 from pyswarm.model.sickness import observed_sickness
 from pyswarm.model.spec_history import needs_last_good
 from pyswarm.model.states import TaskOrigin
-from pyswarm.model.stored_texts import RECONNECTING
 from pyswarm.model.strings import abridged
 
 if TYPE_CHECKING:
@@ -325,9 +331,10 @@ def node_problem(node: Node, *, is_unreachable: bool = False, name: str = "") ->
         return f"manager {name} is unreachable"
     if node.spec.availability is Availability.DRAIN and node.role is Role.WORKER:
         return ""
-    if node.role is Role.WORKER and node.message == NODE_LEFT:
+    cause = node_cause(node.message)
+    if node.role is Role.WORKER and cause is NodeCause.LEFT:
         return ""
-    if node.message.startswith(RECONNECTING):
+    if cause in (NodeCause.RECONNECTING, NodeCause.SILENT_MANAGER):
         return f"node {name} is {node.state}: it has not reported to the new leader"
     if node.state is not NodeState.READY:
         return ": ".join(filter(None, (f"node {name} is {node.state}", node.message)))
@@ -336,7 +343,9 @@ def node_problem(node: Node, *, is_unreachable: bool = False, name: str = "") ->
 
 
 def _is_serving(task: Task) -> bool:
-    return task.state is TaskState.RUNNING and task.message != UNHEALTHY
+    return (
+        task.state is TaskState.RUNNING and status_cause(task.message) is not StatusCause.UNHEALTHY
+    )
 
 
 def _is_node_unready(nodes: Mapping[str, Node], node_id: str) -> bool:
@@ -499,10 +508,9 @@ def specific_reason(found: Explanation) -> str:
     """
     # Commands load the scheduler only for a pending task.
     from pyswarm.scheduler.explain import all_shortages, together
-    from pyswarm.scheduler.queueing.reasons import MESSAGE_GANG
 
     # If a member of a gang would fit alone, no single node is to blame.
-    if STICKY_WAIT in found.reason or (MESSAGE_GANG in found.reason and found.ranking):
+    if waits_for_sticky_node(found.reason) or (waits_for_gang(found.reason) and found.ranking):
         return found.reason
     rejected = [rejection for group in found.rejections.values() for rejection in group]
     fewest = min((len(rejection.also) for rejection in rejected), default=0)

@@ -16,13 +16,11 @@ from pyswarm._core.orchestrator.conditions import is_cancelled
 from pyswarm._core.orchestrator.reasons import CODES, plain_sentence, sentence
 from pyswarm.model import Node, Replicated, Service, Task, TaskState
 from pyswarm.model.backoff import exited_early, retry_note
-from pyswarm.model.objects import UNHEALTHY_REASON
+from pyswarm.model.causes import ErrorCause, error_cause, exit_cause, split_exit, split_note
 from pyswarm.model.probes import has_health_check
 from pyswarm.model.states import Availability, Role
-from pyswarm.model.step_notes import split_note
 from pyswarm.model.strings import quantity
 
-EXIT = re.compile(r"task: non-zero exit \((-?\d+)\)(?:: )?(.*)", re.DOTALL)
 NOT_FOUND = re.compile(
     r'exec: "([^"]+)": (?:stat .*: no such file or directory|executable file not found in \$PATH)'
 )
@@ -69,11 +67,11 @@ def describe_error(error: str) -> str:
 
     A message that is not recognized is returned unchanged.
     """
-    if match := EXIT.fullmatch(error):
-        code, reason = match.groups()
-        if reason == UNHEALTHY_REASON:
+    if exited := split_exit(error):
+        code, reason = exited
+        if exit_cause(reason) is ErrorCause.UNHEALTHY:
             return "its health check failed, so it was ended"
-        note = f": {reason}" if reason else KNOWN_EXITS.get(int(code), "")
+        note = f": {reason}" if reason else KNOWN_EXITS.get(code, "")
         return f"the program ended with exit code {code}{note}"
     if match := NOT_FOUND.search(error):
         return f"its program {match[1]} was not found"
@@ -89,7 +87,7 @@ def describe_problem(task: Task) -> str:
     note = split_note(task.message)[1]
     if task.state is TaskState.STARTING and not task.err:
         return note or ("waits for its health check" if has_health_check(task.spec) else "")
-    if note and task.err.endswith(UNHEALTHY_REASON):
+    if note and error_cause(task.err) is ErrorCause.UNHEALTHY:
         return note
     if exited_early(task):
         return "the program ended with exit code 0, but a service must keep running"

@@ -219,7 +219,7 @@ class SecretDrivers:
 
     async def _ask(self, driver: str, request: DriverRequest) -> tuple[bytes, str, bool]:
         """Return a driver's payload, or else its error and whether that is an outage."""
-        subject = f"{request.kind} {request.name}: driver {driver}"  # see `backoff.DRIVER_ERROR`
+        subject = f"{request.kind} {request.name}: driver {driver}"  # see `model/causes.py`
         data, error = b"", f"{subject} did not answer within {DRIVER_SECONDS_MAX:g} s"
         is_outage = True
         with trio.move_on_after(DRIVER_SECONDS_MAX):

@@ -18,7 +18,6 @@ from pyswarm._core.agent.executor import Exited
 from pyswarm._core.agent.health import (
     INTERVAL_SECONDS,
     UNHEALTHY_CODE,
-    UNHEALTHY_REASON,
     HealthState,
     health_note,
     probe_failure,
@@ -26,6 +25,7 @@ from pyswarm._core.agent.health import (
 from pyswarm._io.docker_client.engine import EngineClient, fields, items
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.model.resources import NANO
+from pyswarm.model.stored_texts import UNHEALTHY_REASON
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 

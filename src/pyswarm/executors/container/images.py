@@ -21,6 +21,7 @@ from pyswarm._core.docker_api.convert.containers import HEALTH
 from pyswarm._io.docker_client.engine import EngineClient, NoSuchObject, fields, items
 from pyswarm.errors import InvalidArgument
 from pyswarm.executors.container.pulls import Pulls
+from pyswarm.model.causes import is_stalled_pull
 from pyswarm.model.engine import Image
 from pyswarm.model.images import ImageReference
 from pyswarm.model.objects import Task
@@ -82,7 +83,7 @@ class EngineImages:
             raise TaskRejected(f"{PULL_FAILED} {name}: {problem}")
         if image is None:
             raise TaskRejected(f"{NO_IMAGE}: {name}" + (f" ({problem})" if problem else ""))
-        if problem and (name not in self.known or STALLED in problem):
+        if problem and (name not in self.known or is_stalled_pull(problem)):
             logger.warning("%s could not be pulled, so the local image is used: %s", name, problem)
         self.known[name] = image
         return api_name(reference), image

@@ -19,8 +19,8 @@ from pyswarm._io.docker_client.engine import EngineRefusal, fields
 from pyswarm.errors import Unavailable
 from pyswarm.executors.blame import details_of_refusal
 from pyswarm.executors.container.ports import host_ports
+from pyswarm.model.stored_texts import OUT_OF_MEMORY
 
-OUT_OF_MEMORY = "out of memory"
 KILLED = 137
 
 

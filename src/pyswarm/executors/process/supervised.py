@@ -39,7 +39,7 @@ from pyswarm.executors.process.launcher import Launcher, ZygoteClient
 from pyswarm.executors.process.volume_mounts import VolumeMount
 from pyswarm.model.engine import Command
 from pyswarm.model.specs import PortConfig
-from pyswarm.model.stored_texts import OUTPUT_LOST
+from pyswarm.model.stored_texts import OUT_OF_MEMORY, OUTPUT_LOST
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 
@@ -56,7 +56,6 @@ and an application can reuse a task id."""
 
 NO_PROCESS = -1  # the pid of a supervisor that is gone, or no longer belongs to the task
 
-OUT_OF_MEMORY = "out of memory"
 EXHAUSTED = (errno.EAGAIN, errno.ENOMEM, errno.EMFILE, errno.ENFILE)
 """Errors that may go away when other processes release resources."""
 

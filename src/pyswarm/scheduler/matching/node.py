@@ -15,12 +15,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 
+from pyswarm.model.causes import NodeCause, node_cause
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.resources import NANO, UNIT, GenericResource, Resources
 from pyswarm.model.session import TUNNEL_LABEL
 from pyswarm.model.sickness import sickness
 from pyswarm.model.states import Availability, NodeState, PublishMode, TaskState
-from pyswarm.model.stored_texts import RECONNECTING as RECONNECTING
 from pyswarm.scheduler.matching.constraint import IPAddress, parse_ip
 from pyswarm.scheduler.matching.reservation import Holder, Reservation, resources_of
 from pyswarm.scheduler.matching.units import Free, Units, units_of
@@ -59,7 +59,7 @@ def is_up(node: Node) -> bool:
     nodes that were quickest, and stay there.
     """
     return node.state is NodeState.READY or (
-        node.state is NodeState.UNKNOWN and node.message == RECONNECTING
+        node.state is NodeState.UNKNOWN and node_cause(node.message) is NodeCause.RECONNECTING
     )
 
 

@@ -14,6 +14,7 @@ from math import inf
 from typing import NamedTuple
 
 from pyswarm.model.objects import Task
+from pyswarm.model.stored_texts import PREEMPTED_BY
 from pyswarm.scheduler.base.steps import Steps
 from pyswarm.scheduler.matching.group import TaskGroup, Turn, is_job, is_planned_successor
 from pyswarm.scheduler.matching.node import without
@@ -171,7 +172,7 @@ class Reserving:
                 _, first = waiting[0]
                 winner = first.service_name
                 victims = [task for victim in search.victims for task in victim.tasks]
-                self._rewrites.stop(victims, f"preempted by {winner}", decisions, winner)
+                self._rewrites.stop(victims, PREEMPTED_BY + winner, decisions, winner)
         if may_backfill and len(found) < len(waiting):
             _, first = waiting[0]
             if not policy.is_gang and not is_job(first):

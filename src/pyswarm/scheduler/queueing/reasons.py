@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from pyswarm.model.policies import STICKY_HINT, STICKY_WAIT
+from pyswarm.model.policies import STICKY_HINT
 from pyswarm.model.replace import replace
 from pyswarm.model.states import Availability
+from pyswarm.model.stored_texts import MESSAGE_GANG, STICKY_WAIT
 from pyswarm.scheduler.base.steps import FILTER_WORK, GROUP_WORK, Steps, finish
 from pyswarm.scheduler.matching.filters import FILTERS, Filter, LabelLimitFilter
 from pyswarm.scheduler.matching.group import GroupKey, TaskGroup
@@ -24,7 +25,6 @@ from pyswarm.scheduler.queueing.hidden_refusals import HiddenRefusals
 from pyswarm.scheduler.tracking.agenda import Refusals
 from pyswarm.scheduler.tracking.state import ClusterState
 
-MESSAGE_GANG = "the gang needs room for all its tasks at once"
 MESSAGE_BACKOFF = "waiting after repeated preemptions"
 
 

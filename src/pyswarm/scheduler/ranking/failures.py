@@ -15,9 +15,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush
 
+from pyswarm.model.causes import ErrorCause, error_cause
 from pyswarm.model.objects import Failure, Task
 from pyswarm.model.states import TaskState
-from pyswarm.model.stored_texts import HUNG_MARK, STALLED, START_HUNG
+from pyswarm.model.stored_texts import HUNG_MARK
 
 FAILURES_PENALISED = 5  # SwarmKit's maxFailures
 FAILURE_SECONDS = 300.0  # SwarmKit's monitorFailures
@@ -72,7 +73,7 @@ def _age(failure: Failure) -> tuple[float, str]:
 def _recorded_by(task: Task) -> tuple[Failure, ...]:
     own = (Failure(task.id, task.node_id, task.status_at),) if is_failure(task) else ()
     # Five attempts that hang would take too long.
-    if own and (task.err.startswith(START_HUNG) or STALLED in task.err):
+    if own and error_cause(task.err) in (ErrorCause.START_HUNG, ErrorCause.PULL_STALLED):
         return (*task.failures, *with_penalty(own, HUNG_MARK))
     return (*task.failures, *own)
 

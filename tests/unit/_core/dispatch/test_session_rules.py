@@ -24,7 +24,7 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.session import Assignments, OpenSession, SessionChanged
-from pyswarm.model.stopping import STOPPED, STOPPING
+from pyswarm.model.stored_texts import STOPPED, STOPPING
 from support.dispatcher_harness import MANAGERS, PERIOD, DispatcherHarness
 
 

@@ -14,8 +14,9 @@ from pyswarm._core.orchestrator.diagnosis import (
     summarize,
 )
 from pyswarm.model import JobStatus, Service, Task, TaskState, UpdateState, replace
-from pyswarm.model.objects import UNHEALTHY, UpdateStatus
+from pyswarm.model.objects import UpdateStatus
 from pyswarm.model.states import TaskOrigin
+from pyswarm.model.stored_texts import UNHEALTHY
 from pyswarm.testing.placement import node
 
 NODES = {

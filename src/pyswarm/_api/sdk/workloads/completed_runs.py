@@ -6,6 +6,7 @@ import attrs
 
 from pyswarm._base.exports import exported_by
 from pyswarm.errors import FailedPrecondition
+from pyswarm.model.causes import has_lost_output
 from pyswarm.model.limits import OUTPUT_BYTES_MAX
 from pyswarm.model.serializable import Json, Serializable
 from pyswarm.model.stored_texts import OUTPUT_LOST
@@ -91,7 +92,7 @@ class CompletedRun(Serializable):
         )
         return FailedPrecondition(
             f"the {stream} of the command is incomplete: "
-            f"{OUTPUT_LOST if OUTPUT_LOST in self.error else cause}",
+            f"{OUTPUT_LOST if has_lost_output(self.error) else cause}",
             hint=f"read its end from {stream}_tail, or let the command write to a file",
         )
 

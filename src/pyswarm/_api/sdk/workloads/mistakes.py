@@ -9,7 +9,7 @@ import logging
 from collections.abc import Iterable
 from functools import lru_cache
 
-from pyswarm.model.mistakes import Mistake
+from pyswarm.model.causes import warning_code
 
 logger: logging.Logger = logging.getLogger("pyswarm.services")
 
@@ -17,7 +17,7 @@ logger: logging.Logger = logging.getLogger("pyswarm.services")
 def log_mistakes(warnings: Iterable[str]) -> None:
     """Log each warning about a likely mistake, unless this process has logged it recently."""
     for warning in warnings:
-        if any(phrase in warning for phrase in Mistake):
+        if warning_code(warning) is not None:
             _log_once(warning)
 
 

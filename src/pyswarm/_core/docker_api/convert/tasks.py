@@ -47,10 +47,10 @@ from pyswarm.model import (
     TaskState,
 )
 from pyswarm.model.backoff import retry_note
+from pyswarm.model.causes import split_note
 from pyswarm.model.engine_plugins import PLUGIN as PLUGIN, PLUGIN_PAYLOAD
 from pyswarm.model.host_ports import published_on_host
 from pyswarm.model.specs import LIMITS, PLACEMENT, RESERVATIONS, RESOURCES, WINDOW
-from pyswarm.model.step_notes import split_note
 from pyswarm.model.validate import is_ip_address
 from pyswarm.model.value import converted
 

@@ -68,11 +68,10 @@ from pyswarm.model import (
     UpdateOrder,
 )
 from pyswarm.model.backoff import ended_by_itself, exited_early
+from pyswarm.model.causes import StatusCause, split_note, status_cause
 from pyswarm.model.draining import is_graceful
 from pyswarm.model.mistakes import Mistake
 from pyswarm.model.replace import replace
-from pyswarm.model.step_notes import split_note
-from pyswarm.model.stopping import STOPPED
 from pyswarm.model.strings import abridged
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.explain import Explanation
@@ -634,7 +633,7 @@ def _why_stopped(view: Reader, task: Task) -> str:
         return "its node is down"
     if task.state is not TaskState.SHUTDOWN:
         return f"the task is {task.state}"
-    if task.message == STOPPED:
+    if status_cause(task.message) is StatusCause.NODE_STOPPED:
         return "the task is shutdown, because its node was stopped"
     if node is not None and node.spec.availability is Availability.DRAIN:
         return "the task is shutdown, because its node was drained"
