@@ -20,7 +20,7 @@ from weakref import WeakKeyDictionary, WeakSet
 import trio
 
 from pyswarm._base.exports import exported_by
-from pyswarm._io.ioutil.loops import STOPPED, ReadAhead, TrioLoop
+from pyswarm._io.ioutil.loops import NodeStopped, ReadAhead, TrioLoop
 from pyswarm._io.ioutil.tracebacks import shorten_traceback
 from pyswarm.errors import Cancelled, FailedPrecondition, SwarmError
 
@@ -176,7 +176,7 @@ class Stream(Generic[T]):
 
     def _end_with_node(self, error: Cancelled) -> None:
         """End an open stream if its node has stopped; otherwise raise ``error``."""
-        if error.message != STOPPED or not self._is_opened:
+        if not isinstance(error, NodeStopped) or not self._is_opened:
             raise error
         self.close()
 

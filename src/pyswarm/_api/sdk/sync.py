@@ -18,11 +18,11 @@ from pyswarm._api.sdk import streams
 from pyswarm._api.sdk.cached_specs import CachedSpecs
 from pyswarm._api.sdk.operations import ApiObject, operation_of
 from pyswarm._io.ioutil import startable
-from pyswarm._io.ioutil.loops import STOPPED, TrioLoop
+from pyswarm._io.ioutil.loops import NodeStopped, TrioLoop
 from pyswarm._io.ioutil.startable import Closeable, HostedBlock, Started
 from pyswarm._io.ioutil.tracebacks import shorten_traceback
 from pyswarm._io.ioutil.user_calls import resolve
-from pyswarm.errors import Cancelled, FailedPrecondition, NotStarted, SwarmError, UsageError
+from pyswarm.errors import FailedPrecondition, NotStarted, SwarmError, UsageError
 
 T = TypeVar("T")
 
@@ -98,9 +98,7 @@ async def _in_loop(method: Callable[[], Any]) -> Any:
 def _run(call: Callable[..., Any], function: Callable[..., Any], *args: Any) -> Any:
     try:
         return call(function, *args)
-    except Cancelled as error:
-        if error.message != STOPPED:
-            raise
+    except NodeStopped:
         raise FailedPrecondition(
             "this cluster is not running: it was closed", hint="start another one"
         ) from None

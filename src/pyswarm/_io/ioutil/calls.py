@@ -24,6 +24,13 @@ IDLE_S = 0.05
 """The longest time for which a task waits for another call."""
 
 
+class NodeStopped(Cancelled):
+    """A call was cancelled because the loop or the node that ran it has stopped."""
+
+    def __init__(self, message: str = STOPPED, **keywords: Any) -> None:
+        super().__init__(message, **keywords)
+
+
 def nothing() -> None:
     """Do nothing."""
 
@@ -49,7 +56,7 @@ class Call:
 
     def refuse(self) -> None:
         """End the call because its loop has stopped."""
-        self.error = Cancelled(STOPPED)
+        self.error = NodeStopped()
         self.finish()
 
     def finish(self) -> None:
@@ -179,7 +186,7 @@ class Workers:
             if not is_cancellation(error):
                 call.error = error
             elif not scope.cancel_called:
-                call.error = Cancelled(STOPPED)
+                call.error = NodeStopped()
         finally:
             call.abort = nothing
             self._running -= 1

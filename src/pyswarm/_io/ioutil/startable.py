@@ -28,10 +28,10 @@ from pyswarm._base.exports import exported_by
 from pyswarm._io.ioutil.errorgroups import is_cancellation, is_exit, leaves, prevailing_error
 from pyswarm._io.ioutil.loops import (
     SHUTDOWN_S,
-    STOPPED,
     Interrupter,
     Loop,
     LoopThread,
+    NodeStopped,
     TrioLoop,
     current_loop,
     is_unattended,
@@ -229,12 +229,12 @@ class HostedBlock(Generic[T_co]):
         try:
             trio.lowlevel.spawn_system_task(self._host, context=context)
         except RuntimeError:  # the loop is ending
-            raise Cancelled(STOPPED) from None
+            raise NodeStopped() from None
         self._is_spawned = True
         await self._entered.wait()
         if not self._values:
             failure, self._failure = self._failure, None
-            raise failure or Cancelled(STOPPED)
+            raise failure or NodeStopped()
         return self._values[0]
 
     async def _leave(self, cause: BaseException | None) -> None:

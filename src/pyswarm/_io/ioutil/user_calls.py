@@ -20,7 +20,7 @@ from typing import Any
 
 import trio
 
-from pyswarm._io.ioutil.calls import STOPPED, Call, nothing
+from pyswarm._io.ioutil.calls import Call, NodeStopped, nothing
 from pyswarm._io.ioutil.clock import simulated_clock, virtual_clock
 from pyswarm._io.ioutil.determinism import report_wrong_loop
 from pyswarm._io.ioutil.errorgroups import is_cancellation, is_exit, plain_errors
@@ -36,7 +36,7 @@ from pyswarm._io.ioutil.loops import (
     user_loop,
 )
 from pyswarm._io.ioutil.observe import announce_error, log_event
-from pyswarm.errors import Cancelled, SwarmError, Unavailable, exception_text
+from pyswarm.errors import SwarmError, Unavailable, exception_text
 from pyswarm.model.limits import Limit, Observe
 
 SLOW_S = 30.0
@@ -231,7 +231,7 @@ class SupervisedCall:
                 await self._supervised.wait()
         if outcome.error is None:
             await trio.lowlevel.checkpoint()
-            raise Cancelled(STOPPED)  # a shield has come between the caller and its cancellation
+            raise NodeStopped()  # a shield has come between the caller and its cancellation
         return outcome.result()
 
     async def _capture(self, call: Callable[[], Awaitable[Any]], outcome: Call) -> bool:
@@ -494,7 +494,7 @@ async def call_driver(
     unprotected.set()
     call = _DriverCall(node, name, unprotected=unprotected)
     outcome = Call(function, (request,))
-    outcome.error = Cancelled(STOPPED)  # unless the driver gets to return or raise
+    outcome.error = NodeStopped()  # unless the driver gets to return or raise
 
     async def run() -> None:
         is_unattended.set(True)

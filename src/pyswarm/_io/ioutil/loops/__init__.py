@@ -14,7 +14,7 @@ mechanism runs an application's callbacks in the application's own loop (:mod:`.
 - ``read_ahead``: prefetches a stream's items for a reader in another loop.
 """
 
-from pyswarm._io.ioutil.calls import STOPPED as STOPPED
+from pyswarm._io.ioutil.calls import NodeStopped as NodeStopped
 from pyswarm._io.ioutil.loops.asyncio_tasks import (
     SHUTDOWN_S as SHUTDOWN_S,
     TaskCancelled as TaskCancelled,

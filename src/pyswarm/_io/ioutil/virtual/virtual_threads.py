@@ -30,12 +30,12 @@ from weakref import WeakKeyDictionary
 
 import trio
 
-from pyswarm._io.ioutil.calls import STOPPED, Call
+from pyswarm._io.ioutil.calls import Call, NodeStopped
 from pyswarm._io.ioutil.clock import virtual_clock
 from pyswarm._io.ioutil.determinism import deterministic
 from pyswarm._io.ioutil.loops import Loop, LoopThread, TrioLoop, trio_loop
 from pyswarm._io.ioutil.startable import THREAD_NAME, HostedBlock
-from pyswarm.errors import Cancelled, FailedPrecondition, Unimplemented
+from pyswarm.errors import FailedPrecondition, Unimplemented
 
 T = TypeVar("T")
 
@@ -282,7 +282,7 @@ async def run_in_virtual_thread(function: Callable[[], T], *, abandon: bool = Fa
     """
     await trio.lowlevel.checkpoint_if_cancelled()
     if (clock := virtual_clock()) is None:  # the swarm has ended
-        raise Cancelled(STOPPED)
+        raise NodeStopped()
     outcome, ended = Call(trio.sleep_forever, ()), trio.Event()
 
     def main() -> None:
@@ -292,7 +292,7 @@ async def run_in_virtual_thread(function: Callable[[], T], *, abandon: bool = Fa
             with deterministic(clock.fail):
                 outcome.value = function()
         except BaseException as error:
-            outcome.error = Cancelled(STOPPED) if error is virtual.final_error else error
+            outcome.error = NodeStopped() if error is virtual.final_error else error
         finally:
             virtual.finish()
 
@@ -304,7 +304,7 @@ async def run_in_virtual_thread(function: Callable[[], T], *, abandon: bool = Fa
                 await virtual.serve(virtual.next_request())
             except trio.Cancelled:
                 if thread.ident is None:
-                    outcome.error = Cancelled(STOPPED)
+                    outcome.error = NodeStopped()
                 else:
                     virtual.end_with(ProcessExit())
                     virtual.next_request()
