@@ -14,7 +14,15 @@ from pyswarm._core.orchestrator.spec_history import (
     with_failure,
 )
 from pyswarm._core.store import Store
-from pyswarm.model import Replicated, Service, Task, TaskState, UpdateState, spec_history as rules
+from pyswarm.model import (
+    Replicated,
+    Service,
+    Task,
+    TaskState,
+    UpdateState,
+    spec_history as rules,
+    stored_texts,
+)
 from pyswarm.model.objects import JudgedSpec, SpecHistory, UpdateStatus
 from pyswarm.model.states import SpecVerdict
 
@@ -205,9 +213,9 @@ def test_other_ports_make_another_template():
 @pytest.mark.parametrize(
     ("history", "message", "goes_further"),
     [
-        ("b:failed a:proven", rules.AUTOMATIC_ROLLBACK, True),
-        ("b:started c a:proven", rules.LAST_GOOD_ROLLBACK, True),
-        ("b:proven a:proven", rules.AUTOMATIC_ROLLBACK, False),
+        ("b:failed a:proven", stored_texts.AUTOMATIC_ROLLBACK, True),
+        ("b:started c a:proven", stored_texts.LAST_GOOD_ROLLBACK, True),
+        ("b:proven a:proven", stored_texts.AUTOMATIC_ROLLBACK, False),
         ("b:failed a:proven", "manually requested rollback", False),
         ("b:failed a:proven", None, False),
     ],
