@@ -10,7 +10,7 @@ from pyswarm._core.node.handlers import job_runs, nodes
 from pyswarm._core.orchestrator import job_expiry, jobs, restart, task
 from pyswarm._core.orchestrator.job_state import JobState, RunStatus
 from pyswarm.errors import FailedPrecondition
-from pyswarm.model.requests import UpdateService
+from pyswarm.model.requests import CancelRun
 
 
 @scenario("jobs", workers=1)
@@ -76,7 +76,7 @@ def keeps_the_result_of_a_second_completion(patch: Patch) -> None:
 def a_job_is_cancelled_between_two_attempts(swarm: Swarm) -> None:
     swarm.create("build", image="crashing", mode="replicated-job", restart_delay=3)
     job = swarm.service("build")
-    swarm.request(UpdateService(job.id, job.version, cancel=True))
+    swarm.request(CancelRun(job.id))
     swarm.world.run(5)
 
 

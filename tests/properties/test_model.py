@@ -24,7 +24,7 @@ from pyswarm.model import (
 from pyswarm.model.grants import Grants
 from pyswarm.model.objects import KINDS
 from pyswarm.model.parse import parse_bytes, parse_duration, parse_ports
-from pyswarm.model.requests import Request
+from pyswarm.model.requests import Request, ScaleService
 from pyswarm.model.validate import is_image_reference, validate_name
 from pyswarm.model.wire import decode, decode_trusted, differ_of, encode, patch
 
@@ -52,7 +52,7 @@ def _values(cls: Any) -> st.SearchStrategy[Any]:
             optional[field.name] = strategy
     return st.deferred(
         lambda: st.fixed_dictionaries(given_fields, optional=optional).map(lambda f: cls(**f))
-    )
+    ).filter(lambda one: not isinstance(one, ScaleService) or one.reason or one.remove)
 
 
 def _contents(hint: Any) -> st.SearchStrategy[Any]:

@@ -89,6 +89,51 @@ async def exercise(cluster: Cluster) -> None:
     await (await cluster.rotate_ca()).wait(timeout=WAIT_S)
 
 
+async def change_services(cluster: Cluster, name: str) -> None:
+    """Send each request that changes a service, and check its effect."""
+    quick = {"update": {"monitor": 0.05}, "rollback": {"monitor": 0.05}, "image": "reader"}
+    web = await cluster.services.create(name, replicas=2, **quick)
+    await web.wait_converged(timeout=WAIT_S)
+    first = web.spec.task
+
+    await web.update(env={"A": "1"}, pause_after=1)
+    while not (await web.refresh()).update_status.state.is_paused:
+        await trio.sleep(0.02)
+    await web.resume()
+    assert not web.update_status.state.is_paused
+    await web.wait_converged(timeout=WAIT_S)
+
+    await web.scale(3, because="the load has grown")
+    assert web.value.scaled_at
+    await web.rollback()
+    assert (web.spec.task, web.spec.mode.replicas) == (first, 3)
+    await web.wait_converged(timeout=WAIT_S)
+    await web.rollback(last_good=True)
+    assert web.spec.task == first
+
+    gone, *kept = await web.running()
+    await web.scale(2, remove=[gone])
+    await web.wait_converged(timeout=WAIT_S)
+    assert {task.id for task in await web.running()} == {task.id for task in kept}
+
+    # These callers conflict, and the losers leave the scaling to the leader.
+    handles = {count: await cluster.services.get(name) for count in (3, 4, 5)}
+    async with trio.open_nursery() as nursery:
+        for count, handle in handles.items():
+            nursery.start_soon(handle.scale, count)
+    assert all(handle.spec.mode.replicas == count for count, handle in handles.items())
+
+    async with cluster.autoscale(name, lambda load: 1, max=5, every=0.05):
+        while not (await web.refresh()).is_autoscaled:
+            await trio.sleep(0.02)
+    await web.remove()
+
+    job = await cluster.services.create(f"{name}-job", image="reader", mode="replicated-job")
+    await job.cancel()
+    assert job.job_status.is_cancelled
+    await job.remove()
+
+
 async def obey(cluster: Cluster, command: str, argument: str) -> Any:
     match command:
         case "token":
@@ -112,6 +157,8 @@ async def obey(cluster: Cluster, command: str, argument: str) -> Any:
             return sorted(node.id for node in await cluster.nodes.list())
         case "exercise":
             return await exercise(cluster)
+        case "change":
+            return await change_services(cluster, argument)
         case "renew":
             return await renew_by_writing(cluster)
         case "peers":  # the tasks on this node's networks, and the removed nodes

@@ -11,6 +11,7 @@ import trio
 from pyswarm import Cluster
 from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.raftnode import RaftNode
+from released.member import change_services
 from released.releases import FORMATS, NEWEST
 from released.stored import options
 from support.mixed_versions import (
@@ -78,6 +79,7 @@ async def test_a_swarm_is_upgraded_manager_by_manager(release: Path, tmp_path: P
         assert await swarm.leader() == first  # a new one follows an old one
         await apply_objects(swarm.managers[second], "under an old leader")
         await change_a_job(swarm.managers[second], "mixed")
+        await change_services(swarm.managers[second].cluster, "from-new")
         await swarm.all_work()
 
         await swarm.stop(first)
@@ -87,6 +89,8 @@ async def test_a_swarm_is_upgraded_manager_by_manager(release: Path, tmp_path: P
             await swarm.leader()
             await swarm.start(third)
         assert await swarm.leader() != third  # and an old one a new one
+        await swarm.managers[third].ask("change from-old")
+        assert await swarm.managers[second].format() == FORMATS[NEWEST]
         await swarm.all_work()
 
         await swarm.stop(third)

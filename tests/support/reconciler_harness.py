@@ -15,7 +15,7 @@ import attrs
 from pyswarm._base.env import Rng
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.base.context import Context
-from pyswarm._core.node.handlers.services import update_service
+from pyswarm._core.node.handlers.control import HANDLERS
 from pyswarm._core.orchestrator.leases import Leases
 from pyswarm._core.orchestrator.order import RECONCILERS
 from pyswarm._core.store import Commit, Store, Transaction
@@ -32,7 +32,7 @@ from pyswarm.model.objects import (
     UpdateStatus,
 )
 from pyswarm.model.replace import replace
-from pyswarm.model.requests import UpdateService
+from pyswarm.model.requests import ResumeUpdate, ScaleService, ServiceChange
 from pyswarm.model.specs import (
     ContainerSpec,
     EndpointSpec,
@@ -373,17 +373,17 @@ class ReconcilerHarness:
         self.turn(work)
 
     def resume(self, service_id: str) -> None:
-        self._request(UpdateService(service_id, self.service(service_id).version, resume=True))
+        self._request(ResumeUpdate(service_id, self.service(service_id).version))
 
     def scale_for_a_reason(
         self, service_id: str, replicas: int, *, seen: Service | None = None
     ) -> None:
         seen = seen or self.service(service_id)
         spec = attrs.evolve(seen.spec, mode=Replicated(replicas))
-        self._request(UpdateService(service_id, seen.version, spec, reason="load"))
+        self._request(ScaleService(service_id, seen.version, spec, reason="load"))
 
-    def _request(self, body: UpdateService) -> None:
-        self.turn(lambda tx: update_service(tx, body, Context(Rng(1), Leases())))
+    def _request(self, body: ServiceChange) -> None:
+        self.turn(lambda tx: HANDLERS[type(body)](tx, body, Context(Rng(1), Leases())))
 
     def remove(self, service_id: str) -> None:
         self.turn(lambda tx: tx.delete("service", service_id, WHY))

@@ -60,6 +60,27 @@ def packed(value: Any) -> bytes:
     return pack(encoder_of(value.__class__)(value))
 
 
+_stand_ins: dict[type, Any] = {}
+_names: dict[type, str] = {}
+
+
+def encodes(union: Any, *, name: str) -> Callable[[type[T]], type[T]]:
+    """Declare a class that stands in for the classes of ``union`` in encoded data, under ``name``.
+    Its class method ``wrap`` converts their values, and its method ``unwrap`` restores them."""
+
+    def register(stand_in: type[T]) -> type[T]:
+        _stand_ins.update(dict.fromkeys(typing.get_args(union), stand_in))
+        _names[stand_in] = name
+        return stand_in
+
+    return register
+
+
+def encoded_name(cls: type) -> str:
+    """Return the name of a class in encoded data, on which all releases agree."""
+    return _names.get(_stand_ins.get(cls, cls)) or cls.__name__
+
+
 PACKER_BYTES_MAX = 256 * 1024
 """A packer is not reused after a larger output, because it would keep its enlarged buffer."""
 
@@ -269,7 +290,10 @@ def _encoded(scope: dict[str, Any], name: str, hint: Any, content: str = "v") ->
 
 
 def _encode_one_of(content: Any) -> list[Any]:
-    return [content.__class__.__name__, encoder_of(content.__class__)(content)]
+    cls = content.__class__
+    if (stand_in := _stand_ins.get(cls)) is not None:
+        return [_names[stand_in], encode(stand_in.wrap(content))]
+    return [cls.__name__, encoder_of(cls)(content)]
 
 
 def _encoded_plain(scope: dict[str, Any], name: str, hint: Any, content: str) -> str:
@@ -319,14 +343,15 @@ def _decode_content(hint: Any, name: str, trusted: bool) -> Function | None:
 
 
 def _decode_one_of(classes: tuple[type, ...], trusted: bool) -> Function:
-    by_name = {cls.__name__: cls for cls in classes}
+    by_name = {encoded_name(cls): _stand_ins.get(cls, cls) for cls in classes}
 
     def decode_union(content: Any) -> Any:
         tag, data = content
         cls = by_name.get(tag)
         if cls is None:
             raise InvalidArgument(f"unknown class {tag!r}")
-        return decoder_of(cls, trusted=trusted)(data)
+        decoded = decoder_of(cls, trusted=trusted)(data)
+        return decoded.unwrap() if cls in _names else decoded
 
     return decode_union
 

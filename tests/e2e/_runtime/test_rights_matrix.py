@@ -64,7 +64,8 @@ MANAGER_REQUESTS = {
     "RemoveSecret", "RemoveService", "RemoveTask", "RemoveVolume", "RenewLock", "SetFinalizer",
     "SetNodeStates", "SubnetsReleased", "Together", "UpdateConfig_", "UpdateNode", "UpdateObject",
     "UpdateResource", "UpdateSecret", "UpdateService", "UpdateSwarm", "UpdateVolume",
-    "ReleasePartitions", "CreateCredential", "RemoveCredential", "RenewObject",
+    "ReleasePartitions", "CreateCredential", "RemoveCredential", "RenewObject", "ScaleService",
+    "SetReplicas", "RollBackService", "ResumeUpdate", "CancelRun", "MarkAutoscaled", "RetryJob",
 }  # fmt: skip
 
 

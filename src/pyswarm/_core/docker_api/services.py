@@ -54,7 +54,13 @@ from pyswarm.model.deferred_updates import is_paused_for_approval, is_update_def
 from pyswarm.model.engine_plugins import PLUGIN_SERVICES_LABEL
 from pyswarm.model.formats import within
 from pyswarm.model.references import with_container, with_networks
-from pyswarm.model.requests import CreateService, RemoveService, UpdateService
+from pyswarm.model.requests import (
+    CreateService,
+    RemoveService,
+    ResumeUpdate,
+    RollBackService,
+    UpdateService,
+)
 from pyswarm.model.specs import MODE_WORDS, ReplicatedJob, concurrency, total_completions
 
 FILTERS = ("name", "id", "label", "mode", "runtime")
@@ -239,13 +245,16 @@ def update(request: HttpRequest, reference: str) -> Conversation:
     spec, current = yield Read(query)
     spec = yield from _with_credentials(request, spec, current)
     if _is_rollback(request):
-        yield Submit(UpdateService(current.id, version, rollback=True))
+        yield Submit(RollBackService(current.id, version))
         return json_response({"Warnings": None})
     _check_networks(body, spec, current)
     if not spec.name:  # Docker generates a name here, and its managers then refuse the rename
         spec = yield from _with_generated_name(spec, 0)
     warnings = yield ListWarnings(spec)
-    yield Submit(UpdateService(current.id, version, spec, resume=_resumes(request, spec, current)))
+    if _resumes(request, spec, current):
+        yield Submit(ResumeUpdate(current.id, version))
+    else:
+        yield Submit(UpdateService(current.id, version, spec))
     return json_response({"Warnings": [*warnings] or None})
 
 

@@ -71,5 +71,5 @@ def _needed_specs(view: Reader) -> Iterator[TaskSpec]:
     yield from {id(task.spec): task.spec for task in unfinished}.values()  # tasks share specs
     for record in view.select("resource", "kind", STACK_RECORD):
         for step in unpacked(Together, record.spec.payload).steps:
-            if isinstance(step, CreateService | UpdateService) and step.spec is not None:
+            if isinstance(step, CreateService | UpdateService):
                 yield step.spec.task

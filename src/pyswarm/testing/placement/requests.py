@@ -47,7 +47,13 @@ from pyswarm.model.images import is_image_reference
 from pyswarm.model.label_settings import schedule_of
 from pyswarm.model.policies import policy_of
 from pyswarm.model.references import reference_parts, references, with_container
-from pyswarm.model.requests import CreateNetwork, CreateService, RemoveService, UpdateService
+from pyswarm.model.requests import (
+    CreateNetwork,
+    CreateService,
+    RemoveService,
+    ResumeUpdate,
+    UpdateService,
+)
 from pyswarm.scheduler.planfile import networks_of
 
 START = 1_700_000_000.0  # the cluster time at which every fleet begins
@@ -169,7 +175,7 @@ def awaiting_approval(store: Reader, service_ids: Iterable[str]) -> list[Service
 def resume_updates(tx: Transaction, context: Context) -> None:
     """Resume the updates that wait for approval."""
     for service in awaiting_approval(tx, [service.id for service in tx.services()]):
-        control.run(tx, UpdateService(service.id, service.version, resume=True), context)
+        control.run(tx, ResumeUpdate(service.id, service.version), context)
 
 
 def as_given(task: Task) -> Task:

@@ -24,6 +24,7 @@ from pyswarm.model.requests import (
     CreateSecret,
     CreateService,
     MoveTasks,
+    RollBackService,
     UpdateService,
 )
 from unit._core.docker_api.golden_objects import answers
@@ -123,7 +124,7 @@ def test_top_level_networks_are_read_as_task_networks() -> None:
 
 def test_an_older_engine_is_given_the_previous_spec_by_its_client(mirror: Mirror) -> None:
     service = next(one for one in mirror.store.services() if one.previous_spec is not None)
-    call = call_for(UpdateService(service.id, service.version, rollback=True), mirror)
+    call = call_for(RollBackService(service.id, service.version), mirror)
     said = mirror.said("service", service.id)
     assert adapt_to_version(call, (1, 28), said) is call
     old = adapt_to_version(call, (1, 27), said)

@@ -36,7 +36,7 @@ from pyswarm.errors import (
 )
 from pyswarm.model import Replicated, TaskState, UpdateConfig, UpdateOrder
 from pyswarm.model.labels import NAMESPACE
-from pyswarm.model.requests import RemoveTask, UpdateNode, UpdateSecret, UpdateService
+from pyswarm.model.requests import CancelRun, RemoveTask, UpdateNode, UpdateSecret, UpdateService
 from unit._core.docker_api.golden_objects import answers, recorded
 
 
@@ -275,7 +275,7 @@ def test_docker_refuses_what_it_cannot_do_with_a_job(mirror: Mirror) -> None:
     service = next(mirror.store.services())
     update = UpdateService(service.id, service.version, service.spec)
     with pytest.raises(Unimplemented, match="cannot cancel a job"):
-        call_for(attrs.evolve(update, version=0, cancel=True), mirror)
+        call_for(CancelRun(service.id), mirror)
     with pytest.raises(Unimplemented, match="runs a job again whenever it is updated"):
         call_for(attrs.evolve(update, keeps_run=True), mirror)
     for label in ("pyswarm.remove-after", "pyswarm.retry-exit-codes", "pyswarm.affects-health"):

@@ -17,7 +17,7 @@ from pyswarm.model.objects import (
     Service,
     Task,
 )
-from pyswarm.model.requests import CreateService, RemoveService, Together, UpdateService
+from pyswarm.model.requests import CreateService, RemoveService, RollBackService, Together
 from pyswarm.model.specs import (
     ConfigReference,
     ConfigSpec,
@@ -188,7 +188,7 @@ def test_a_network_stays_while_it_is_used(is_ingress, user, stays):
 
 
 PART = part_name(b"code")
-UNDO = Together((RemoveService("a"), UpdateService("b", 1), CreateService(using(PART))))
+UNDO = Together((RemoveService("a"), RollBackService("b", 1), CreateService(using(PART))))
 
 
 @pytest.mark.parametrize(

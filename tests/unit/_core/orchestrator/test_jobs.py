@@ -16,7 +16,7 @@ from pyswarm._core.store import Transaction
 from pyswarm.model import TaskSpec, TaskStatus, replace
 from pyswarm.model.label_settings import RETRY_EXIT_CODES, TIME_LIMIT
 from pyswarm.model.objects import Task
-from pyswarm.model.requests import UpdateService
+from pyswarm.model.requests import CancelRun, UpdateService
 from pyswarm.model.specs import Placement, RestartPolicy
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskState
 from support.reconciler_harness import (
@@ -361,7 +361,7 @@ def test_cancelling_a_job_larger_than_one_turn_stops_every_task() -> None:
     world.programs["app:1"] = Program(ends_after=100.0)
     service_id = job(world, ReplicatedJob(50, 60))
     world.run(2)
-    world._request(UpdateService(service_id, 0, cancel=True))
+    world._request(CancelRun(service_id))
     world.run(200)
     assert [task.state for task in world.tasks(service_id)] == [TaskState.SHUTDOWN] * 50
 
@@ -372,7 +372,7 @@ def test_every_leader_removes_a_job_at_the_same_time_after_it_has_lost_a_task() 
     spec = make_spec("job", mode=ReplicatedJob(1, 1))
     service_id = world.create(attrs.evolve(spec, labels={"pyswarm.remove-after": "30s"}))
     world.run(2)
-    world._request(UpdateService(service_id, 0, cancel=True))
+    world._request(CancelRun(service_id))
     world.run(10)
     (task,) = world.tasks()
     world.turn(lambda tx: tx.delete("task", task.id, Reason("test")))
@@ -442,7 +442,7 @@ def test_a_cancelled_job_completes_if_its_lost_task_had_completed() -> None:
     world.run(2)
     (task,) = world.tasks()
     world.node("n1", state=NodeState.DOWN)
-    world._request(UpdateService(service_id, 0, cancel=True))
+    world._request(CancelRun(service_id))
     assert read_run_status(world.store, world.service(service_id)).state is JobState.CANCELLED
     world.report(task, TaskState.COMPLETE)
     assert read_run_status(world.store, world.service(service_id)).state is JobState.COMPLETED

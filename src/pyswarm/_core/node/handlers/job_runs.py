@@ -34,6 +34,7 @@ from pyswarm._core.orchestrator.task import tasks_of_slot
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.model import JobStatus, ReplicatedJob, Service, ServiceSpec, Task, TaskState, replace
+from pyswarm.model.change import changed
 from pyswarm.model.code import code_digest, is_part, parts_of
 from pyswarm.model.format_gates import RUNS_FORMAT
 from pyswarm.model.formats import within
@@ -43,7 +44,15 @@ from pyswarm.model.label_settings import schedule_of
 from pyswarm.model.limits import check_spec
 from pyswarm.model.objects import run_spec
 from pyswarm.model.references import with_container
-from pyswarm.model.requests import CreateService, RetryJob, Together, UpdateService
+from pyswarm.model.requests import (
+    CreateService,
+    RetryJob,
+    RollBackService,
+    ScaleService,
+    SetReplicas,
+    Together,
+    UpdateService,
+)
 from pyswarm.model.results import check_result_limit, result_limit
 from pyswarm.model.specs import total_completions
 
@@ -256,12 +265,14 @@ def for_format_12(view: Reader, request: Any) -> Any:
     is none. That leader starts a run for every update without ``keeps_run``."""
     if isinstance(request, Together):
         return attrs.evolve(request, steps=tuple([for_format_12(view, s) for s in request.steps]))
-    if isinstance(request, CreateService | UpdateService) and request.spec is not None:
+    if isinstance(request, CreateService | UpdateService | ScaleService):
         mode = within(request.spec.mode, RUNS_FORMAT - 1)
         request = attrs.evolve(request, spec=attrs.evolve(request.spec, mode=mode))
-    if not isinstance(request, UpdateService) or not is_needless_run(view, request):
+    if not isinstance(request, UpdateService | SetReplicas | RollBackService):
         return request
-    if not request.rollback:
+    if not is_needless_run(view, request):
+        return request
+    if not isinstance(request, RollBackService):
         return attrs.evolve(request, keeps_run=True)
     job = view.need("service", request.service_id)
     if job.previous_spec_version != job.spec_version:
@@ -273,20 +284,26 @@ def for_format_12(view: Reader, request: Any) -> Any:
     return request
 
 
-def is_needless_run(view: Reader, request: UpdateService) -> bool:
+def is_needless_run(
+    view: Reader, request: UpdateService | ScaleService | SetReplicas | RollBackService
+) -> bool:
     """Return whether the table continues a run that Docker or format 12 would start over."""
     if (job := view.service(request.service_id)) is None or job.job_status is None:
         return False
-    resolved: Any = resolve_references(view, request)  # a transaction names its configs
-    spec = job.previous_spec if request.rollback else resolved.spec
-    if (
-        spec is None
-        or schedule_of(spec) is not None
-        or (request.keeps_run and not request.rollback)
-    ):
+    match request:
+        case UpdateService(keeps_run=True) | SetReplicas(keeps_run=True):
+            return False
+        case RollBackService():
+            spec = job.previous_spec
+        case SetReplicas():
+            spec = changed(job.spec, {"replicas": request.replicas})
+        case _:
+            spec = resolve_references(view, request).spec  # a transaction names its configs
+    if spec is None or schedule_of(spec) is not None:
         return False
-    is_kept = request.rollback and 0 < job.previous_spec_version == job.spec_version
-    return not starts_run(view, job, spec, is_rollback=request.rollback, undoes_kept_run=is_kept)
+    is_rollback = isinstance(request, RollBackService)
+    is_kept = is_rollback and 0 < job.previous_spec_version == job.spec_version
+    return not starts_run(view, job, spec, is_rollback=is_rollback, undoes_kept_run=is_kept)
 
 
 def _check_format_12_continues(job: Service, spec: ServiceSpec) -> None:

@@ -17,7 +17,7 @@ RETRY_S = 10.0
 """The pause after a failed handover. Each attempt delays requests for an election timeout."""
 
 _NEEDS_ADMISSION = (
-    *(requests.CreateService, requests.UpdateService, requests.Together),
+    *(requests.CreateService, requests.ServiceChange, requests.Together),
     *(requests.CreateObject, requests.UpdateObject),
 )
 

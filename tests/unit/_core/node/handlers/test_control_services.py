@@ -59,6 +59,7 @@ from pyswarm.model.requests import (
     RemoveNetwork,
     RemoveService,
     RemoveTask,
+    RollBackService,
     UpdateService,
 )
 from pyswarm.model.resources import Limits
@@ -316,7 +317,7 @@ def test_update_with_a_stale_version_is_rejected() -> None:
     assert (changed.previous_spec, changed.previous_spec_version) == (service.spec, service.version)
     for body in (
         UpdateService(service.id, service.version, web(mode=Replicated(3))),
-        UpdateService(service.id, service.version, None, rollback=True),
+        RollBackService(service.id, service.version),
     ):
         with pytest.raises(OutOfSequence, match=r"^update out of sequence$"):
             harness.ask(body)
@@ -334,7 +335,7 @@ def test_orchestrator_writes_do_not_make_an_update_out_of_sequence() -> None:
     for version in (seen.version, moved.version, moved.version + 100):
         with pytest.raises(OutOfSequence):  # it would overwrite another writer's spec
             harness.ask(UpdateService(seen.id, version, web(mode=Replicated(3))))
-    back = harness.ask(UpdateService(seen.id, changed.version, None, rollback=True))
+    back = harness.ask(RollBackService(seen.id, changed.version))
     assert back.spec == seen.spec
     for version in (seen.version, changed.version):
         with pytest.raises(OutOfSequence):  # the spec is equal again, but has changed in between
@@ -347,10 +348,10 @@ def test_rollback_swaps_the_current_and_previous_spec() -> None:
     harness = ControlHarness()
     service = harness.ask(CreateService(web()))
     with pytest.raises(FailedPrecondition) as caught:
-        harness.ask(UpdateService(service.id, service.version, None, rollback=True))
+        harness.ask(RollBackService(service.id, service.version))
     assert str(caught.value) == f"service {service.id} does not have a previous spec"
     changed = harness.ask(UpdateService(service.id, service.version, web(mode=Replicated(2))))
-    back = harness.ask(UpdateService(service.id, changed.version, None, rollback=True))
+    back = harness.ask(RollBackService(service.id, changed.version))
     assert back.spec == service.spec
     assert back.previous_spec == changed.spec
     assert back.update_status.state is UpdateState.ROLLBACK_STARTED
@@ -361,7 +362,7 @@ def test_rolling_back_the_work_of_a_job_runs_it_anew() -> None:
     harness = ControlHarness()
     first = harness.ask(CreateService(web(mode=ReplicatedJob(2))))
     changed = harness.ask(UpdateService(first.id, first.version, web(mode=ReplicatedJob(2, 0))))
-    back = harness.ask(UpdateService(first.id, changed.version, None, rollback=True))
+    back = harness.ask(RollBackService(first.id, changed.version))
     assert (back.spec, back.previous_spec) == (first.spec, changed.spec)
     assert (back.job_status.iteration, back.job_status.last_execution) == (2, back.updated_at)
     assert back.update_status is None
@@ -374,7 +375,7 @@ def test_rollback_to_a_port_now_in_use_is_rejected() -> None:
     taker = attrs.evolve(ports(PortConfig(80, 8080)), name="taker")
     other = harness.ask(CreateService(taker))
     with pytest.raises(InvalidArgument) as caught:
-        harness.ask(UpdateService(first.id, moved.version, None, rollback=True))
+        harness.ask(RollBackService(first.id, moved.version))
     assert str(caught.value) == (
         f"port '8080' is already in use by service 'taker' ({other.id}) as an ingress port"
     )

@@ -12,7 +12,13 @@ from pyswarm.errors import FailedPrecondition
 from pyswarm.model import ReplicatedJob, service_spec
 from pyswarm.model.change import changed
 from pyswarm.model.formats import within
-from pyswarm.model.requests import CreateService, Together, UpdateService
+from pyswarm.model.requests import (
+    CreateService,
+    RollBackService,
+    SetReplicas,
+    Together,
+    UpdateService,
+)
 from support.control_harness import ControlHarness
 
 SPEC = service_spec("job", image="work", mode="replicated-job", replicas=3)
@@ -35,12 +41,18 @@ def test_a_request_says_whether_the_run_continues(changes, keeps_run) -> None:
     assert for_format_12(harness.store, request).steps[0].keeps_run is keeps_run
 
 
+def test_a_run_continues_if_the_leader_sets_the_replicas() -> None:
+    harness = ControlHarness()
+    job = harness.ask(CreateService(SPEC))
+    assert for_format_12(harness.store, SetReplicas(job.id, 4)).keeps_run
+
+
 def test_a_rollback_that_would_repeat_a_forced_run_is_refused() -> None:
     harness = ControlHarness()
     job = harness.ask(CreateService(SPEC))
     job = harness.ask(UpdateService(job.id, job.version, changed(job.spec, {"force": True})))
     with pytest.raises(FailedPrecondition, match="would run job job again"):
-        for_format_12(harness.store, UpdateService(job.id, job.version, rollback=True))
+        for_format_12(harness.store, RollBackService(job.id, job.version))
 
 
 def test_a_server_of_1_5_gets_only_forced_updates_and_rotations_that_spare_jobs() -> None:

@@ -7,7 +7,13 @@ import pytest
 from pyswarm.errors import InvalidArgument, OutOfSequence
 from pyswarm.model import ContainerSpec, SecretReference, SecretSpec, ServiceSpec, TaskSpec
 from pyswarm.model.formats import FORMAT
-from pyswarm.model.requests import CreateSecret, CreateService, UpdateSecret, UpdateService
+from pyswarm.model.requests import (
+    CreateSecret,
+    CreateService,
+    RollBackService,
+    UpdateSecret,
+    UpdateService,
+)
 from support.control_harness import ControlHarness, sealed
 
 
@@ -38,5 +44,5 @@ def test_new_secret_version_takes_over_the_original_name() -> None:
         harness.ask(UpdateService(service.id, service.version, web(second.id, "other")))
     first_again = harness.store.by_name("secret", "key_v2")
     harness.ask(UpdateSecret(first.id, first_again.version, name="key"))
-    back = harness.ask(UpdateService(service.id, service.version, rollback=True))
+    back = harness.ask(RollBackService(service.id, service.version))
     assert back.spec == web(second.id, "key_v2")

@@ -14,6 +14,7 @@ from pyswarm.model.requests import (
     CreateSecret,
     CreateService,
     RemoveService,
+    RollBackService,
     Together,
     UpdateService,
 )
@@ -93,7 +94,10 @@ def test_a_rollback_undoes_a_rotation_in_exactly_the_services_that_have_it(shop,
     if replicas > 1:
         shop.update("db", "v1", "key_v2", replicas=replicas)
     shop.update("web", "v1", "key_v2")
-    assert [step.rollback for step in shop.roll_back().steps] == [True, replicas == 1]
+    assert [isinstance(step, RollBackService) for step in shop.roll_back().steps] == [
+        True,
+        replicas == 1,
+    ]
     assert shop.release() == shop.release("db") == ("v1", "key")
     assert shop["db"].spec.mode.replicas == replicas
 
@@ -213,7 +217,7 @@ def test_an_undo_skips_a_failed_release_except_in_a_docker_swarm(shop, is_own, i
 
 def test_a_service_that_was_rolled_back_and_scaled_is_not_undone_again(shop):
     own = shop.deploy("web", "v2")
-    shop.ask(UpdateService(shop["web"].id, shop["web"].version, rollback=True))
+    shop.ask(RollBackService(shop["web"].id, shop["web"].version))
     shop.update("web", "v1", replicas=3)
     with pytest.raises(FailedPrecondition, match="already been rolled back"):
         shop.undo(own)
@@ -303,7 +307,7 @@ def test_a_new_label_of_a_secret_is_no_rotation(shop):
     own, key = shop.deploy("web", "v3"), shop.store.by_name("secret", "key")
     shop.put(evolve(key, spec=evolve(key.spec, labels={"team": "a"})))
     (step,) = shop.undo(own).steps
-    assert step.rollback and shop.release() == ("v2", "key")
+    assert isinstance(step, RollBackService) and shop.release() == ("v2", "key")
 
 
 @pytest.mark.parametrize(

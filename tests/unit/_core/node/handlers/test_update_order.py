@@ -9,7 +9,7 @@ import pytest
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Availability, Service, Task, UpdateOrder, replace, service_spec
 from pyswarm.model.change import changed
-from pyswarm.model.requests import CreateService, UpdateService
+from pyswarm.model.requests import CreateService, RollBackService, UpdateService
 from support.control_harness import ControlHarness
 
 PORTS = ["8080:80@host"]
@@ -100,7 +100,7 @@ def test_rollback_order_is_checked_too() -> None:
     current = harness.store.service(created.id)
     assert current is not None
     with pytest.raises(FailedPrecondition, match="rollback order start-first cannot work"):
-        harness.ask(UpdateService(current.id, current.version, None, True))
+        harness.ask(RollBackService(current.id, current.version))
 
 
 @pytest.mark.parametrize(

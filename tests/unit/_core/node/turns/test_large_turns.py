@@ -19,7 +19,13 @@ from pyswarm.model import (
     service_spec,
 )
 from pyswarm.model.references import with_container
-from pyswarm.model.requests import CreateSecret, CreateService, Together, UpdateService
+from pyswarm.model.requests import (
+    CreateSecret,
+    CreateService,
+    RollBackService,
+    Together,
+    UpdateService,
+)
 from pyswarm.model.session import Assignments, ReportStatus
 from support.stepped_cluster import SteppedCluster
 
@@ -69,7 +75,7 @@ def test_small_requests_that_write_large_specs_take_several_turns(cluster):
         spec = with_container(one.spec, image="next")
         services.append(cluster.ask("m1", UpdateService(one.id, one.version, spec)))
     cluster["m1"].is_disk_held = True
-    tokens = [cluster.send("m1", UpdateService(s.id, s.version, rollback=True)) for s in services]
+    tokens = [cluster.send("m1", RollBackService(s.id, s.version)) for s in services]
     cluster["m1"].is_disk_held = False
     results, errors = zip(*(cluster.answer("m1", token) for token in tokens), strict=True)
     assert errors == (None,) * 6
@@ -84,7 +90,7 @@ def test_a_small_request_that_would_write_more_than_an_entry_is_refused(cluster)
         one = cluster.ask(
             "m1", UpdateService(one.id, one.version, with_container(one.spec, tty=True))
         )
-        steps.append(UpdateService(one.id, one.version, rollback=True))
+        steps.append(RollBackService(one.id, one.version))
     before = list(cluster["m1"].store.services())
     with pytest.raises(InvalidArgument, match="bytes in one request"):
         cluster.ask("m1", Together(steps))

@@ -91,6 +91,8 @@ from pyswarm.model.requests import (
     CreateSecret,
     CreateService,
     RemoveService,
+    RollBackService,
+    ScaleService,
     Step,
     Together,
     UpdateService,
@@ -423,7 +425,9 @@ class DockerBackend(StoreBackend):
 
     async def _check_job_not_repeated(self, body: Any) -> None:
         """Refuse a change with which Docker's managers would repeat a job that has no new work."""
-        job = self.store.service(body.service_id) if isinstance(body, UpdateService) else None
+        if not isinstance(body, UpdateService | ScaleService | RollBackService):
+            return
+        job = self.store.service(body.service_id)
         if job is None or job.job_status is None or self.is_pyswarm:
             return
         if await self.read(lambda store: is_needless_run(store, body)):

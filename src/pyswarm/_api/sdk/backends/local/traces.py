@@ -26,6 +26,7 @@ from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import SwarmError
 from pyswarm.model import Service, Task, TaskOrigin, TaskState
 from pyswarm.model.requests import RenewLock
+from pyswarm.model.wire import encoded_name
 
 FOLLOW_TIMEOUT_S = 600.0  # the span of a task that has not started by then is ended anyway
 TASKS_MAX = 1000  # tasks of one request that get spans
@@ -46,7 +47,7 @@ async def request(
     from opentelemetry import trace
 
     tracer = trace.get_tracer("pyswarm", __version__)
-    with tracer.start_as_current_span(f"swarm {type(body).__name__}") as span:
+    with tracer.start_as_current_span(f"swarm {encoded_name(type(body))}") as span:
         began = time_ns()
         known_version = 0 if node.machine.manager is None else node.store.version
         try:
