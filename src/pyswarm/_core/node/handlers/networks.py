@@ -13,8 +13,8 @@ from pyswarm._core.orchestrator.address_usage import (
     contains,
     has_custom_ipam,
 )
+from pyswarm._core.orchestrator.owners import needs_networks
 from pyswarm._core.orchestrator.reasons import because
-from pyswarm._core.orchestrator.task import needs_networks
 from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.reader import free_id
 from pyswarm.errors import (
