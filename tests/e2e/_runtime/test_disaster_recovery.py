@@ -132,7 +132,7 @@ async def test_force_new_cluster_works_in_memory_with_threaded_nodes(tmp_path: P
         await swarm.managers[1].backup(tmp_path / "backup")
         for name in ("node-1", "node-2", "node-3"):
             await swarm.crash(name)
-        alone = await swarm.restart("node-2", force_new_cluster=True)
+        alone = await swarm.restart("node-2", force_new_cluster=True, unlock_key=key)
         assert [one.name for one in await alone.services.list()] == ["web"]
         assert await alone.unlock_key() == key
     assert verify(tmp_path / "backup").locked

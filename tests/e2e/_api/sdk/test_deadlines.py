@@ -60,6 +60,10 @@ WRITES = {
     "Cluster.run": lambda w, **t: w.cluster.run(["true"], **t),
     "Cluster.transaction": lambda w: commit(w.cluster),
     "FunctionCaller.__call__": lambda w, **t: w.cluster.call.options(**t)("os:getpid"),
+    "Cluster.transact": lambda w: w.cluster.transact(lambda tx: tx.configs.create("retried", b"1")),
+    "Cluster.map": lambda w: w.cluster.map("mapped", "os:getpgid", [0]),
+    "ServiceHandle.retry_failed": lambda w: w.service.retry_failed(),
+    "Objects.modify": lambda w: w.keys.modify("a", lambda key: key),
     "Services.create": lambda w: w.cluster.services.create("new", image="sleeper"),
     "Services.apply": lambda w: w.cluster.services.apply("applied", image="sleeper"),
     "ServiceHandle.scale": lambda w: w.service.scale(2),
@@ -125,6 +129,7 @@ READS = {
     "ServiceHandle.wait_converged": lambda w, **t: w.service.wait_converged(**t),
     "ServiceHandle.outcome": lambda w: w.service.outcome(),
     "ServiceHandle.results": lambda w: w.service.results(),
+    "ServiceHandle.as_completed": lambda w: w.service.as_completed(),
     "ServiceHandle.progress": lambda w: w.service.progress(),
     "ServiceHandle.update_progress": lambda w: w.service.update_progress(),
     "ServiceHandle.explain": lambda w: w.service.explain(),
@@ -179,6 +184,7 @@ OTHERS = {
     *("Cluster.crash", "Cluster.web", "Cluster.singleton", "Cluster.partitions"),
     *("Cluster.controller", "Lease.wait_lost", "HeldObject.wait_lost"),
     *("ObjectHandle.wait_cancelled", "Lease.release", "Volumes.list", "Volumes.remove"),
+    *("ObjectWrites.get", "ObjectWrites.list"),  # `Objects.modify` makes such a read
 }
 
 

@@ -67,18 +67,20 @@ class Completions:
         self,
         backend: Backend,
         name: str,
+        start: Callable[[], Awaitable[object]],
         wait: Callable[[bytes, Position | None], Awaitable[Answer]],
         cls: Any,
         function: core.values.Function,
     ) -> None:
-        self._backend, self._name, self._wait = backend, name, wait
+        self._backend, self._name, self._start, self._wait = backend, name, start, wait
         self._cls, self._function = cls, function
         self._known = bytearray()  # a bit for each index that was yielded
         self._position: Position | None = None
         self._count, self._has_ended = 0, False
 
     async def open(self) -> None:
-        """Do nothing: the first read checks the job."""
+        """Wait for a leader, which the timeout of a view limits."""
+        await self._start()
 
     async def take(self) -> list[tuple[int, Any]] | None:
         while not self._has_ended:
