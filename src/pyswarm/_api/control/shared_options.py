@@ -175,7 +175,8 @@ class SharedOptions:
             yield (record := _Record.read(self.directory))
             # Overwriting in place needs no new space, so a takeover works on a full disk.
             data = json.dumps(attrs.asdict(record)).encode()
-            os.pwrite(file, data.ljust(os.fstat(file).st_size), 0)
+            os.lseek(file, 0, os.SEEK_SET)
+            os.write(file, data.ljust(os.fstat(file).st_size))
         finally:
             unlock_file(file)
 

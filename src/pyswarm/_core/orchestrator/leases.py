@@ -156,7 +156,7 @@ class Leases:
     def _catch_up(self, tx: Transaction) -> None:
         for change in tx.changes_since(self._position):
             if change[0] in ("network", "service", "swarm"):
-                mark = len(self._journal)
+                mark = self._journal.checkpoint()
                 self._on_change(change.kind, change.old, change.new)
                 if len(self._journal) > mark:
                     self._marks.append((self._position, mark))
