@@ -19,8 +19,8 @@ from harness.waits import wait_running
 from pyswarm import Cluster
 from pyswarm._core.agent import TaskContext, task_context
 from pyswarm._core.agent.executor import TaskFile
-from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
-from pyswarm._io.ioutil.host.process_table import descendants
+from pyswarm._io.host.capabilities import can_make_namespaces
+from pyswarm._io.host.process_table import descendants
 from pyswarm.executors import ProcessExecutor
 from pyswarm.model import ContainerSpec, Replicated, ServiceSpec, Task, TaskSpec
 from pyswarm.model.resources import Limits, ResourceRequirements

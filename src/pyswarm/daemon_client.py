@@ -10,8 +10,8 @@ from pyswarm._api.daemon import HostMethods
 from pyswarm._api.sdk.backends import opening, remote
 from pyswarm._base.exports import exported_by
 from pyswarm._base.keywords import checks_keywords
-from pyswarm._io.ioutil.host.paths import absolute_url
-from pyswarm._io.ioutil.startable import Closeable, Startable
+from pyswarm._io.host.paths import absolute_url
+from pyswarm._io.loops.startable import Closeable, Startable
 from pyswarm.cluster import Cluster
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
+from pyswarm._io.host.capabilities import can_make_namespaces
 from support.pytest_setup import copy_setup
 
 TESTS = """

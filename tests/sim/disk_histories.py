@@ -21,7 +21,7 @@ from itertools import count
 import trio
 from trio.testing import MockClock
 
-from pyswarm._io.ioutil.internals import task_order_patch
+from pyswarm._io.internals import task_order_patch
 from pyswarm.errors import FailedPrecondition, SwarmError, Unavailable
 from pyswarm.raft import RemoveMember, Rng
 from pyswarm.raftnode.diskmachine import required_by_snapshot

@@ -29,7 +29,7 @@ HEAD = f"""# Generated from the asynchronous API by `{COMMAND}`.
 # fmt: off
 """
 HANDWRITTEN = """
-from pyswarm._io.ioutil.loops import LoopThread
+from pyswarm._io.loops import LoopThread
 from pyswarm._api.sdk.sync import Block as Block, Startable as Startable, Stream as Stream
 from pyswarm._api.sdk.sync import SyncProxy, to_blocking
 
@@ -42,10 +42,10 @@ COUNTERPARTS = {
     ("pyswarm._api.sdk.operations", "ApiObject"): "SyncProxy",
     ("pyswarm._api.sdk.streams", "Stream"): "Stream",
     ("collections.abc", "AsyncIterator"): "Stream",
-    ("pyswarm._io.ioutil.startable", "Startable"): "Startable",
+    ("pyswarm._io.loops.startable", "Startable"): "Startable",
     ("contextlib", "AbstractAsyncContextManager"): "Startable",
 }
-CLOSEABLE = ("pyswarm._io.ioutil.startable", "Closeable")
+CLOSEABLE = ("pyswarm._io.loops.startable", "Closeable")
 DUNDERS = {"__aiter__": "__iter__", "__getitem__": "__getitem__", "__call__": "__call__"}
 DECORATORS = {
     "classmethod": "classmethod",

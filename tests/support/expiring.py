@@ -5,7 +5,7 @@ import time
 import pytest
 from cryptography import x509
 
-from pyswarm._io.ioutil import clock
+from pyswarm._io import clock
 from pyswarm.ca import RootCA, rotation
 from pyswarm.ca.certificate import load_bundle
 from pyswarm.ca.keys import load_key

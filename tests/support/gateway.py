@@ -6,7 +6,7 @@ from math import inf
 
 import trio
 
-from pyswarm._io.ioutil.net.addresses import split
+from pyswarm._io.net.addresses import split
 
 
 class Gateway:

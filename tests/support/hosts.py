@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
+from pyswarm._io.host.capabilities import can_make_namespaces
 
 # A pid would not do, because runs in different PID namespaces share the names of network ones.
 PREFIX = f"pyswarm-{os.urandom(4).hex()}"

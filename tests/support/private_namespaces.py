@@ -14,7 +14,7 @@ from fcntl import ioctl
 from glob import glob
 from pathlib import Path
 
-from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
+from pyswarm._io.host.capabilities import can_make_namespaces
 from pyswarm.executors.directories import MEMORY_PLACE
 from pyswarm.executors.process import sandbox
 from pyswarm.executors.process.cgroups import PREFIX, ROOT

@@ -13,9 +13,9 @@ import trio
 
 import pyswarm
 from pyswarm import Cluster
-from pyswarm._io.ioutil.net.addresses import split
-from pyswarm._io.ioutil.net.channel import Channel
-from pyswarm._io.ioutil.net.shared_secret import CONTROL_PROTOCOL, unverified_context
+from pyswarm._io.net.addresses import split
+from pyswarm._io.net.channel import Channel
+from pyswarm._io.net.shared_secret import CONTROL_PROTOCOL, unverified_context
 from support.swarms import WAIT_S, executor, free_ports, until
 
 SECRET = pyswarm.new_secret()

@@ -14,7 +14,7 @@ import pytest
 
 import pyswarm
 from pyswarm._io.dataplane.rootless.userns import PROGRAMS, STACKS, TUN
-from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
+from pyswarm._io.host.capabilities import can_make_namespaces
 from pyswarm.executors.process import sandbox
 from support.swarms import WAIT_S
 

@@ -10,7 +10,7 @@ import pytest
 
 from pyswarm._core.agent import Exited, task_context
 from pyswarm._core.agent.executor import TaskFile
-from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
+from pyswarm._io.host.capabilities import can_make_namespaces
 from pyswarm.executors import ProcessExecutor
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.model.resources import GenericResource, ResourceRequirements

@@ -62,6 +62,8 @@ def unit_of(name: str) -> str:
     parts = name.split(".")[1:] or ["__init__"]
     if parts[0] == "_runtime":
         return "runtime"
+    if parts[0] == "_io" and parts[1:2] not in (["dataplane"], ["docker_client"], ["registry"]):
+        return "io"  # the helpers of all I/O code
     if parts[0] in ("_core", "_io", "_api") or parts[:2] == ["_base", "document"]:
         parts = parts[1:] or ["_base"]  # a layer's own ``__init__`` is as plain as that package
     if parts[:2] == ["sdk", "backends"] and parts[2:3] in ([name] for name in BACKENDS):

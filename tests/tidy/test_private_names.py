@@ -1,4 +1,4 @@
-"""Only ``ioutil/internals.py`` uses private names of other libraries, and it checks them all."""
+"""Only ``_io/internals.py`` uses private names of other libraries, and it checks them all."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from pyswarm._io.ioutil.internals import NEEDS
+from pyswarm._io.internals import NEEDS
 from tidy.source import FUNCTIONS, Module, called, imports, modules, parse, walk
 
 pytestmark = pytest.mark.long
 
-INTERNALS = "pyswarm._io.ioutil.internals"
+INTERNALS = "pyswarm._io.internals"
 PRIVATE = re.compile(r"_[A-Za-z]\w*")
 PRIVATE_PATH = re.compile(
     r"_(asyncio|pytest)\b|(trio|asyncio|anyio|pytest|obstore)(\.\w+)*\._[a-z]"

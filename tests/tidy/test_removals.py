@@ -33,7 +33,7 @@ def recursive_changes(module):
 
 def test_no_other_code_removes_or_changes_a_tree():
     found = [(name, one) for name, module in modules().items() for one in recursive_changes(module)]
-    assert found == [("pyswarm._io.ioutil.host.temporary", "shutil.rmtree")]  # for Windows
+    assert found == [("pyswarm._io.host.temporary", "shutil.rmtree")]  # for Windows
 
 
 @pytest.mark.parametrize(

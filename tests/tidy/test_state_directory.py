@@ -12,7 +12,7 @@ from importlib import import_module
 
 import pytest
 
-from pyswarm._io.ioutil.host.private_paths import is_node_entry
+from pyswarm._io.host.private_paths import is_node_entry
 from tidy.source import ROOT
 
 pytestmark = pytest.mark.long

@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from harness.processes import answer
 from harness.raft.baselines import tls_contexts
 from harness.raft.callers import load
-from pyswarm._io.ioutil.net.channel import Channel
+from pyswarm._io.net.channel import Channel
 from pyswarm.storage.writer import DiskThread
 
 FILE_BYTES = 256 * 1024 * 1024

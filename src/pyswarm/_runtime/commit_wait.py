@@ -7,8 +7,8 @@ sending it.
 from __future__ import annotations
 
 from pyswarm._core.node.coordination.listeners import Interest, Listeners
-from pyswarm._io.ioutil.loops import TrioLoop
-from pyswarm._io.ioutil.waiter import Waiter
+from pyswarm._io.loops import TrioLoop
+from pyswarm._io.loops.waiter import Waiter
 
 
 async def wait_for_commit(loop: TrioLoop, listeners: Listeners, interest: Interest | None) -> int:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import trio
 
-from pyswarm._io.ioutil.clock import virtual_clock
-from pyswarm._io.ioutil.host.disk_space import FILLING, FULL, DiskSpace, measure
-from pyswarm._io.ioutil.thread import run_in_own_thread
+from pyswarm._io.clock import virtual_clock
+from pyswarm._io.host.disk_space import FILLING, FULL, DiskSpace, measure
+from pyswarm._io.loops.thread import run_in_own_thread
 from pyswarm._runtime.node import RunningNode
 from pyswarm.model.faults import DISK_FILLING, DISK_FULL
 

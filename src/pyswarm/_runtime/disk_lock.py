@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 import trio
 
 from pyswarm._core.node import WrapKeys
-from pyswarm._io.ioutil.waiter import RepeatingEvent
+from pyswarm._io.loops.waiter import RepeatingEvent
 from pyswarm._runtime.node_disk import Disk
 from pyswarm.errors import ReadFailed, SwarmError
 from pyswarm.secretstore import UnlockKey

@@ -24,9 +24,9 @@ import trio
 
 from pyswarm._base.env import Clock
 from pyswarm._base.machine import Effect, Machine
-from pyswarm._io.ioutil.clock import simulated_clock, virtual_clock
-from pyswarm._io.ioutil.virtual.virtual_process import current_process
-from pyswarm._io.ioutil.waiter import Wakeup
+from pyswarm._io.clock import simulated_clock, virtual_clock
+from pyswarm._io.loops.waiter import Wakeup
+from pyswarm._io.virtual.virtual_process import current_process
 
 INPUTS_PER_BATCH = 64  # inputs that are handled before the driver yields to other tasks
 BATCH_MAX_S = 0.01

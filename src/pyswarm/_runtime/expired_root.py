@@ -13,9 +13,9 @@ import attrs
 from pyswarm._base.machine import Reason
 from pyswarm._core.node import RecoveredLog
 from pyswarm._core.node.snapshots import replay_log
-from pyswarm._io.ioutil.clock import SystemClock
-from pyswarm._io.ioutil.observe import log_event
-from pyswarm._io.ioutil.thread import in_thread
+from pyswarm._io.clock import SystemClock
+from pyswarm._io.loops.thread import in_thread
+from pyswarm._io.observe import log_event
 from pyswarm._runtime.location import Location, first_credentials
 from pyswarm._runtime.node_disk import Disk, RecoveredState
 from pyswarm._runtime.recovery import make_new_cluster

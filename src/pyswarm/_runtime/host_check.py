@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-from pyswarm._io.ioutil.clock import virtual_clock
-from pyswarm._io.ioutil.host.host_report import HostReport
+from pyswarm._io.clock import virtual_clock
+from pyswarm._io.host.host_report import HostReport
 from pyswarm._runtime.node import RunningNode
 from pyswarm.model.faults import FORWARDING_BLOCKED
 

@@ -19,9 +19,9 @@ from math import inf
 import attrs
 import trio
 
-from pyswarm._io.ioutil.clock import simulated_clock
-from pyswarm._io.ioutil.errorgroups import run_alongside
-from pyswarm._io.ioutil.host import open_files
+from pyswarm._io.clock import simulated_clock
+from pyswarm._io.failures.errorgroups import run_alongside
+from pyswarm._io.host import open_files
 from pyswarm.model.limits import Limit, Observe
 
 SUBJECT = "the task's node"

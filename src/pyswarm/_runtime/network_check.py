@@ -13,8 +13,8 @@ from ipaddress import ip_interface, ip_network
 
 from pyswarm._core.node.manager import Manager
 from pyswarm._core.node.members.laggards import Laggards
-from pyswarm._io.ioutil.net.addresses import host_addresses, is_local_address, split
-from pyswarm._io.ioutil.net.interfaces import interfaces
+from pyswarm._io.net.addresses import host_addresses, is_local_address, split
+from pyswarm._io.net.interfaces import interfaces
 from pyswarm._runtime.location import MOVED_HINT
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.tls.endpoint import TlsEndpoint

@@ -26,12 +26,12 @@ from pyswarm._core.node.manager import DISK_KEY, MANAGER_COUNT_KEY
 from pyswarm._core.node.turns.turn import APPLIED_KEY, Answer, recorded_answer
 from pyswarm._core.store import Store
 from pyswarm._core.store.records import keeps_records
-from pyswarm._io.ioutil.calls import DirectCall
-from pyswarm._io.ioutil.clock import lease_clock
-from pyswarm._io.ioutil.concurrency import ConcurrencyHint
-from pyswarm._io.ioutil.loops import trio_loop
-from pyswarm._io.ioutil.outcomes import note_write, uncertain_refusal, with_unknown_outcome
-from pyswarm._io.ioutil.waiter import Waiter
+from pyswarm._io.clock import lease_clock
+from pyswarm._io.failures.outcomes import note_write, uncertain_refusal, with_unknown_outcome
+from pyswarm._io.loops import trio_loop
+from pyswarm._io.loops.calls import DirectCall
+from pyswarm._io.loops.concurrency import ConcurrencyHint
+from pyswarm._io.loops.waiter import Waiter
 from pyswarm._runtime.callers import current_caller
 from pyswarm._runtime.driver import INBOX_MAX, Driver
 from pyswarm._runtime.request_ids import current_call, history_lost_error

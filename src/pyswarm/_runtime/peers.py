@@ -9,8 +9,8 @@ import trio
 
 from pyswarm._base.arguments import check_count
 from pyswarm._core.node.formation import NoAnswer, PeerState, states_of
-from pyswarm._io.ioutil.errorgroups import first_error
-from pyswarm._io.ioutil.net.addresses import (
+from pyswarm._io.failures.errorgroups import first_error
+from pyswarm._io.net.addresses import (
     HostPort,
     is_ip,
     is_local_address,
@@ -19,8 +19,8 @@ from pyswarm._io.ioutil.net.addresses import (
     source_host,
     split,
 )
-from pyswarm._io.ioutil.net.resolver import PATIENCE_S, Resolver
-from pyswarm._io.ioutil.net.shared_secret import derive_keys
+from pyswarm._io.net.resolver import PATIENCE_S, Resolver
+from pyswarm._io.net.shared_secret import derive_keys
 from pyswarm._runtime.tls.forming import ask_peer
 from pyswarm.errors import InvalidArgument, shown
 

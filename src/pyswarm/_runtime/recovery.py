@@ -18,7 +18,7 @@ import attrs
 from pyswarm._core.node import RecoveredLog
 from pyswarm._core.node.machine import NOT_A_MANAGER
 from pyswarm._core.node.members.membership import member_context
-from pyswarm._io.ioutil.clock import loop_entropy
+from pyswarm._io.clock import loop_entropy
 from pyswarm._runtime.backups.backup import MANIFEST_FILE
 from pyswarm._runtime.node_disk import Disk, RecoveredState
 from pyswarm.errors import FailedPrecondition, InvalidArgument

@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from pyswarm._api.daemon.paths import CONTROL as SOCKET, LOCK, api_socket, control_socket
-from pyswarm._io.ioutil.net.addresses import is_swarm_url
-from pyswarm._io.ioutil.platforms import require_unix
+from pyswarm._io.host.platforms import require_unix
+from pyswarm._io.net.addresses import is_swarm_url
 from pyswarm.cli.output import logs_as_warnings
 from pyswarm.cli.waiting import WaitNotices, lacks_leader
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable
@@ -80,7 +80,7 @@ def chosen_address() -> str:
 def _is_task_with_grants() -> bool:
     if "PYSWARM_SECRETS_DIR" not in os.environ:
         return False
-    from pyswarm._io.ioutil.host.task_identity import FILE_NAME
+    from pyswarm._io.host.task_identity import FILE_NAME
 
     return os.path.exists(os.path.join(os.environ["PYSWARM_SECRETS_DIR"], FILE_NAME))
 
@@ -152,7 +152,7 @@ def _secret_for(address: str) -> list[str] | None:
 def read_secrets(path: str | None, needed_by: str, which: str) -> list[str]:
     """Return the lines of the ``--secret-file`` at ``path``, or else of ``$PYSWARM_SECRET``."""
     from pyswarm._base.document.reader import decode
-    from pyswarm._io.ioutil.net.shared_secret import SECRET_CHARACTERS_MIN
+    from pyswarm._io.net.shared_secret import SECRET_CHARACTERS_MIN
 
     if path is None:
         text = os.environ.get("PYSWARM_SECRET", "")

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import click
 
 from pyswarm import __version__
-from pyswarm._io.ioutil.net.addresses import is_swarm_url
-from pyswarm._io.ioutil.platforms import require_unix
+from pyswarm._io.host.platforms import require_unix
+from pyswarm._io.net.addresses import is_swarm_url
 from pyswarm.cli.address import ON, STALE, TYPED_ADDRESS, connected, default_state_dir
 from pyswarm.cli.backups import SECRET_FILE, backups, restore
 from pyswarm.cli.completion import completion

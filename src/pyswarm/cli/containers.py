@@ -18,7 +18,7 @@ from urllib.parse import quote
 import click
 
 from pyswarm._base.ids import abbreviates
-from pyswarm._io.ioutil.platforms import require_unix
+from pyswarm._io.host.platforms import require_unix
 from pyswarm.cli.address import CONTROL, ON, chosen_address, chosen_engine, connected
 from pyswarm.cli.formatting import FORMAT, INSPECT_FORMAT
 from pyswarm.cli.names import remove_each
@@ -42,7 +42,7 @@ def _with_engine(action: Callable[[EngineClient], Awaitable[T]]) -> T:
     import trio
 
     from pyswarm._io.docker_client.engine import EngineClient
-    from pyswarm._io.ioutil.errorgroups import plain_errors
+    from pyswarm._io.failures.errorgroups import plain_errors
 
     client = EngineClient(chosen_engine())
     with WaitNotices(f"an answer from {chosen_address()}").running(), plain_errors():

@@ -18,11 +18,11 @@ from pyswarm._api.daemon.paths import CONTROL
 from pyswarm._api.daemon.process import DaemonConfig, run_daemon
 from pyswarm._core.agent import Executor
 from pyswarm._core.backups.policy import BackupPolicy
-from pyswarm._io.ioutil.clock import OWN_PROCESS_HINT, LagMonitor
-from pyswarm._io.ioutil.host.paths import absolute_socket_path, checked_path
-from pyswarm._io.ioutil.net.addresses import publish_address
-from pyswarm._io.ioutil.net.tls_server import TlsFiles
-from pyswarm._io.ioutil.observe import JsonFormatter
+from pyswarm._io.clock import OWN_PROCESS_HINT, LagMonitor
+from pyswarm._io.host.paths import absolute_socket_path, checked_path
+from pyswarm._io.net.addresses import publish_address
+from pyswarm._io.net.tls_server import TlsFiles
+from pyswarm._io.observe import JsonFormatter
 from pyswarm._runtime.backups.object_store import BackupLocation, as_policy
 from pyswarm._runtime.bootstrap import with_checked_plugins
 from pyswarm._runtime.tls import TlsNetwork

@@ -15,7 +15,7 @@ from pathlib import Path
 import attrs
 
 from pyswarm._core.agent import TaskContext
-from pyswarm._io.ioutil.host import private_paths
+from pyswarm._io.host import private_paths
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import Mount
 from pyswarm.model.states import MountType

@@ -29,7 +29,7 @@ from pyswarm._core.agent.health import (
     healthcheck_of,
     probe_failure,
 )
-from pyswarm._io.ioutil.errorgroups import run_alongside
+from pyswarm._io.failures.errorgroups import run_alongside
 from pyswarm.errors import SwarmError, TaskGone
 from pyswarm.executors.field_support import ignores_health_check
 from pyswarm.executors.function import CallableExecutor

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from typing import Any, Self
 
 from pyswarm._core.agent.abilities import TellsWhetherClosed
-from pyswarm._io.ioutil.recreatable import Recreatable
+from pyswarm._io.host.recreatable import Recreatable
 from pyswarm.errors import InvalidArgument
 
 _HINT = "each node needs an executor of its own"

@@ -17,9 +17,9 @@ import trio
 
 from pyswarm._core.agent.abilities import ListsProcesses, ReachesTasks
 from pyswarm._io.dataplane.rootless.node_networks import ROUTER_ZONE
-from pyswarm._io.ioutil.host.process_table import listening
-from pyswarm._io.ioutil.net.addresses import HostPort, is_local_address
-from pyswarm._io.ioutil.thread import in_thread
+from pyswarm._io.host.process_table import listening
+from pyswarm._io.loops.thread import in_thread
+from pyswarm._io.net.addresses import HostPort, is_local_address
 from pyswarm.errors import SwarmError
 from pyswarm.executors.function import CallableExecutor
 from pyswarm.model.specs import Healthcheck

@@ -79,7 +79,7 @@ def _is_on_this_host(execution: Execution, container_id: str) -> bool:
 
 def _kill_with_descendants(pid: int, mark: str) -> None:
     if sys.platform != "win32":
-        from pyswarm._io.ioutil.host.process_table import descendants, kill_rest, signal_each
+        from pyswarm._io.host.process_table import descendants, kill_rest, signal_each
 
         pids = [pid, *descendants(pid)]
         with suppress(ProcessLookupError, PermissionError):

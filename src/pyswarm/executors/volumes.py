@@ -24,8 +24,8 @@ from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
 
-from pyswarm._io.ioutil.host.paths import make_directory, sync_name
-from pyswarm._io.ioutil.host.temporary import remove_tree
+from pyswarm._io.host.paths import make_directory, sync_name
+from pyswarm._io.host.temporary import remove_tree
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, TaskRejected
 from pyswarm.executors.credentials import User
 from pyswarm.executors.volume_options import needs_mount, options_error

@@ -5,7 +5,7 @@ An application that imports them can then still be tested there, with a ``Callab
 
 from __future__ import annotations
 
-from pyswarm._io.ioutil.platforms import require_unix
+from pyswarm._io.host.platforms import require_unix
 
 
 class ProcessExecutor:

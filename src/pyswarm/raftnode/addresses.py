@@ -7,7 +7,7 @@ from ipaddress import ip_address
 from logging import Logger, getLogger
 
 from pyswarm._base.arguments import check_type
-from pyswarm._io.ioutil.net.addresses import is_ip, is_local_address
+from pyswarm._io.net.addresses import is_ip, is_local_address
 from pyswarm.errors import InvalidArgument
 from pyswarm.raft import AddMember, MemberID, MembershipChange, UpdateMember
 from pyswarm.raft.configuration import Configuration

@@ -7,7 +7,7 @@ from typing import Any
 
 import attrs
 
-from pyswarm._io.ioutil.waiter import Waiter
+from pyswarm._io.loops.waiter import Waiter
 from pyswarm.errors import MachineFailed, Unavailable
 from pyswarm.raft import Entry, EntryKind, Ready, Replica
 from pyswarm.raft.configuration import decode_configuration

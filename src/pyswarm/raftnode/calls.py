@@ -7,7 +7,7 @@ from typing import Any
 import trio
 
 from pyswarm._base.env import system_entropy
-from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.observe import log_event
 from pyswarm.errors import FailedPrecondition, Unavailable
 from pyswarm.raft import MemberID
 

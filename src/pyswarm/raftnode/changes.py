@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 import attrs
 import trio
 
-from pyswarm._io.ioutil.outcomes import with_unknown_outcome
-from pyswarm._io.ioutil.waiter import Waiter, checked_timeout
+from pyswarm._io.failures.outcomes import with_unknown_outcome
+from pyswarm._io.loops.waiter import Waiter, checked_timeout
 from pyswarm.errors import SwarmError, Unavailable, from_wire
 from pyswarm.raft import (
     AddMember,

@@ -12,7 +12,7 @@ from collections.abc import Callable
 import attrs
 import trio
 
-from pyswarm._io.ioutil.clock import lease_clock
+from pyswarm._io.clock import lease_clock
 from pyswarm.errors import InvalidArgument
 from pyswarm.raft import Replica
 

@@ -16,9 +16,9 @@ from typing import IO, TypeAlias, TypeVar
 
 import trio
 
-from pyswarm._io.ioutil.host.paths import make_directory, sync_data, sync_directory
-from pyswarm._io.ioutil.host.temporary import remove_tree
-from pyswarm._io.ioutil.thread import in_thread
+from pyswarm._io.host.paths import make_directory, sync_data, sync_directory
+from pyswarm._io.host.temporary import remove_tree
+from pyswarm._io.loops.thread import in_thread
 
 T = TypeVar("T")
 Part: TypeAlias = tuple[bytes, bytes | None]

@@ -17,7 +17,7 @@ from zlib import crc32
 import msgpack
 import trio
 
-from pyswarm._io.ioutil.waiter import RepeatingEvent, Waiter
+from pyswarm._io.loops.waiter import RepeatingEvent, Waiter
 from pyswarm.errors import MachineFailed, SwarmError, Unavailable, exception_text
 from pyswarm.raft import MemberID, Replica
 from pyswarm.raft.configuration import is_count

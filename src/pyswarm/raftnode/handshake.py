@@ -21,7 +21,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
-from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.observe import log_event
 from pyswarm.errors import FailedPrecondition, IncompatiblePeer, InvalidArgument, SwarmError
 from pyswarm.model.formats import unsupported_release
 from pyswarm.raft import DiskLost, MemberID

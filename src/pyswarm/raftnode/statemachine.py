@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar, runtime_checkable
 
-from pyswarm._io.ioutil.outcomes import with_unknown_outcome
+from pyswarm._io.failures.outcomes import with_unknown_outcome
 from pyswarm.errors import InvalidArgument, MachineFailed, Unavailable, exception_text
 from pyswarm.raft import split_chunks
 from pyswarm.raft.snapshot import SlicePacker, unpack_slices

@@ -20,7 +20,7 @@ import attrs
 import msgpack
 import trio
 
-from pyswarm._io.ioutil.waiter import RepeatingEvent
+from pyswarm._io.loops.waiter import RepeatingEvent
 from pyswarm.errors import InvalidArgument, ResourceExhausted, exception_text
 from pyswarm.raft import MemberID, Replica
 from pyswarm.raft.configuration import is_count

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ssl
 
 from pyswarm._base.arguments import as_bytes
-from pyswarm._io.ioutil.host.paths import as_private_file
+from pyswarm._io.host.paths import as_private_file
 from pyswarm.errors import InvalidCertificate
 
 

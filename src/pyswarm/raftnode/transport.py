@@ -37,14 +37,14 @@ from typing import Protocol, runtime_checkable
 import trio
 
 from pyswarm._base.arguments import check_type
-from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.errorgroups import cause_of
-from pyswarm._io.ioutil.loops import trio_loop
-from pyswarm._io.ioutil.net.addresses import is_ip
-from pyswarm._io.ioutil.net.channel import Channel
-from pyswarm._io.ioutil.net.resolver import Resolver, connect_any
-from pyswarm._io.ioutil.observe import log_event
-from pyswarm._io.ioutil.waiter import RepeatingEvent
+from pyswarm._io.failures.errorgroups import cause_of
+from pyswarm._io.host import fork
+from pyswarm._io.loops import trio_loop
+from pyswarm._io.loops.waiter import RepeatingEvent
+from pyswarm._io.net.addresses import is_ip
+from pyswarm._io.net.channel import Channel
+from pyswarm._io.net.resolver import Resolver, connect_any
+from pyswarm._io.observe import log_event
 from pyswarm.errors import ContractViolation, InvalidArgument
 from pyswarm.raft.wire import MESSAGE_BYTES_MAX
 from pyswarm.raftnode.addresses import is_wildcard

@@ -13,7 +13,7 @@ from importlib import import_module
 LIBRARIES = frozenset({"attr", "attrs", "msgpack", "pyswarm"})
 
 LATE_IMPORTS = (
-    *("pyswarm.runner.values", "pyswarm.runner.services", "pyswarm._io.ioutil.host.signals"),
+    *("pyswarm.runner.values", "pyswarm.runner.services", "pyswarm._io.host.signals"),
     *("ast", "asyncio", "dataclasses", "enum", "inspect", "linecache", "re"),
     *("signal", "threading", "tokenize", "traceback", "typing", "unicodedata", "warnings"),
 )

@@ -19,9 +19,9 @@ from zlib import crc32
 import msgpack
 
 from pyswarm._base.file_names import NODE_FILES
-from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.host.paths import make_directory, sync_data, sync_directory
-from pyswarm._io.ioutil.platforms import require_unix
+from pyswarm._io.host import fork
+from pyswarm._io.host.paths import make_directory, sync_data, sync_directory
+from pyswarm._io.host.platforms import require_unix
 from pyswarm.errors import NewerFormat
 from pyswarm.raft.records import TRAILER_BYTES, damaged
 from pyswarm.storage.errors import disk_errors

@@ -27,7 +27,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from pyswarm._base.env import Entropy, system_entropy
-from pyswarm._io.ioutil.host.paths import checked_path
+from pyswarm._io.host.paths import checked_path
 from pyswarm.errors import (
     FailedPrecondition,
     MissingFile,

@@ -15,7 +15,7 @@ import attrs
 import trio
 
 from pyswarm._base.env import system_entropy
-from pyswarm._io.ioutil.loops import run_under_trio
+from pyswarm._io.loops import run_under_trio
 from pyswarm.errors import (
     ContractViolation,
     DirectoryInUse,

@@ -20,7 +20,7 @@ from zlib import crc32
 
 import attrs
 
-from pyswarm._io.ioutil import fork
+from pyswarm._io.host import fork
 from pyswarm.errors import DamagedRecords, DiskFull, ReadFailed
 from pyswarm.raft.records import (
     FRAME_BYTES,

@@ -19,10 +19,10 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 from pyswarm._base.file_names import STAGING_MARK, STAGING_SUFFIX
-from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.host.paths import absolute_path, checked_path
-from pyswarm._io.ioutil.host.temporary import open_locked, remove_tree, unlock_file
-from pyswarm._io.ioutil.platforms import require_unix
+from pyswarm._io.host import fork
+from pyswarm._io.host.paths import absolute_path, checked_path
+from pyswarm._io.host.platforms import require_unix
+from pyswarm._io.host.temporary import open_locked, remove_tree, unlock_file
 from pyswarm.errors import AlreadyExists
 from pyswarm.storage.errors import disk_errors
 from pyswarm.storage.files import SystemFiles

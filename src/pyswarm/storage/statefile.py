@@ -19,7 +19,7 @@ from typing import Any
 
 import msgpack
 
-from pyswarm._io.ioutil.host.paths import checked_path
+from pyswarm._io.host.paths import checked_path
 from pyswarm.errors import SwarmError, WriteFailed
 from pyswarm.raft.records import (
     FORMAT,

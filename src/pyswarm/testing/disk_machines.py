@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Generic, TypeAlias, TypeVar
 
 from pyswarm._base.arguments import check_function, check_type
-from pyswarm._io.ioutil.host.temporary import scratch_directory
-from pyswarm._io.ioutil.platforms import require_unix
+from pyswarm._io.host.platforms import require_unix
+from pyswarm._io.host.temporary import scratch_directory
 from pyswarm.errors import InvalidArgument, exception_text
 from pyswarm.raftnode import DiskMachine
 from pyswarm.raftnode.copies import TreeReader, write_parts

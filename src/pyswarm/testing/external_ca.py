@@ -5,8 +5,8 @@ from __future__ import annotations
 import trio
 
 from pyswarm._base.arguments import as_bytes
-from pyswarm._io.ioutil.clock import wall_time
-from pyswarm._io.ioutil.loops import run_under_trio
+from pyswarm._io.clock import wall_time
+from pyswarm._io.loops import run_under_trio
 from pyswarm._runtime.tls.external import SigningFunction, request_certificate
 from pyswarm.ca import RootCA, create_key
 from pyswarm.ca.certificate import find_path, load_bundle

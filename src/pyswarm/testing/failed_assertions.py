@@ -10,8 +10,8 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from pyswarm._io.ioutil.errorgroups import is_exit, leaves
-from pyswarm._io.ioutil.observe import error_listeners
+from pyswarm._io.failures.errorgroups import is_exit, leaves
+from pyswarm._io.observe import error_listeners
 from pyswarm.errors import SwarmError
 
 

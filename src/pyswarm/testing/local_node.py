@@ -13,17 +13,13 @@ import trio
 from pyswarm._api.sdk.backends.local.member import Member
 from pyswarm._api.sdk.sync import to_blocking
 from pyswarm._core.agent import TaskContext
-from pyswarm._io.ioutil.clock import virtual_clock
-from pyswarm._io.ioutil.errorgroups import plain_errors
-from pyswarm._io.ioutil.loops import trio_loop, user_loop
-from pyswarm._io.ioutil.stop_signal import StopSignal
-from pyswarm._io.ioutil.user_calls import SupervisedCall, call_user, can_use_threads, is_async
-from pyswarm._io.ioutil.virtual.virtual_process import VirtualProcess, current_process
-from pyswarm._io.ioutil.virtual.virtual_threads import (
-    ProcessExit,
-    VirtualThread,
-    current_virtual_thread,
-)
+from pyswarm._io.clock import virtual_clock
+from pyswarm._io.failures.errorgroups import plain_errors
+from pyswarm._io.loops import trio_loop, user_loop
+from pyswarm._io.loops.stop_signal import StopSignal
+from pyswarm._io.loops.user_calls import SupervisedCall, call_user, can_use_threads, is_async
+from pyswarm._io.virtual.virtual_process import VirtualProcess, current_process
+from pyswarm._io.virtual.virtual_threads import ProcessExit, VirtualThread, current_virtual_thread
 from pyswarm.cluster import Cluster
 from pyswarm.errors import FailedPrecondition, SwarmError, TaskRejected, exception_text
 from pyswarm.executors import CallableExecutor

@@ -23,10 +23,10 @@ import trio
 
 from pyswarm._base.backoff import backoffs
 from pyswarm._core.node.base.messages import RaftPacket
-from pyswarm._io.ioutil.clock import perf_counter
-from pyswarm._io.ioutil.errorgroups import first_error, plain_errors, run_alongside
-from pyswarm._io.ioutil.loops import run_under_trio
-from pyswarm._io.ioutil.user_calls import call_user, resolve
+from pyswarm._io.clock import perf_counter
+from pyswarm._io.failures.errorgroups import first_error, plain_errors, run_alongside
+from pyswarm._io.loops import run_under_trio
+from pyswarm._io.loops.user_calls import call_user, resolve
 from pyswarm._runtime.network import Transport, TransportEndpoint
 from pyswarm._runtime.plugins.ipam_drivers import CALL_SECONDS_MAX
 from pyswarm._runtime.plugins.secret_drivers import (

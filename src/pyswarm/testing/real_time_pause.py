@@ -14,10 +14,10 @@ from typing import Any
 
 import trio
 
-from pyswarm._io.ioutil import internals
-from pyswarm._io.ioutil.loops import AsyncioLoop, user_loop
-from pyswarm._io.ioutil.loops.awaited_work import Follower
-from pyswarm._io.ioutil.virtual.virtual_process import VirtualProcess
+from pyswarm._io import internals
+from pyswarm._io.loops import AsyncioLoop, user_loop
+from pyswarm._io.loops.awaited_work import Follower
+from pyswarm._io.virtual.virtual_process import VirtualProcess
 from pyswarm.errors import Cancelled
 
 ROUNDS_MAX = 100

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from pyswarm import Cluster, TlsNetwork, restore
-from pyswarm._io.ioutil.net import addresses
+from pyswarm._io.net import addresses
 from pyswarm.errors import ManagerMoved
 from support.swarms import WAIT_S, executor, until
 

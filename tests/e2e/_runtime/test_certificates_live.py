@@ -13,7 +13,7 @@ from e2e._runtime.tls_nodes import contents, credentials, founded, joined, keep
 from pyswarm import Cluster, MemoryNetwork, TlsNetwork, blocking
 from pyswarm._api.sdk import Converged
 from pyswarm._core.node.base.messages import JoinRequest
-from pyswarm._io.ioutil.clock import SystemClock
+from pyswarm._io.clock import SystemClock
 from pyswarm._runtime.node_disk import open_disk
 from pyswarm._runtime.tls import Credentials, SigningRequest, joining
 from pyswarm.ca import FingerprintMismatch, RootCA

@@ -72,7 +72,7 @@ async def test_a_copy_of_a_manager_starts_only_if_the_original_has_stopped(tmp_p
     shutil.copytree(original, copy)
     async with Cluster.open(original):
         monkeypatch.setattr(
-            "pyswarm._io.ioutil.net.addresses._can_listen_at", lambda host: host != "127.0.0.2"
+            "pyswarm._io.net.addresses._can_listen_at", lambda host: host != "127.0.0.2"
         )
         with pytest.raises(DuplicateIdentity, match=rf"host \(127.*runs at {manager.addr}"):
             async with Cluster.open(copy, **options):

@@ -8,8 +8,8 @@ import trio
 from prometheus_client import CollectorRegistry
 
 from pyswarm import Cluster
-from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
-from pyswarm._io.ioutil.host.disk_space import FILLING, FULL, DiskSpace, measure
+from pyswarm._io.host.capabilities import can_make_namespaces
+from pyswarm._io.host.disk_space import FILLING, FULL, DiskSpace, measure
 from pyswarm.executors import ProcessExecutor
 from support.fake_engine import FakeEngine
 

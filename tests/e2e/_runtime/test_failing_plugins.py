@@ -9,7 +9,7 @@ import trio
 
 from pyswarm import Cluster, FailedPrecondition, InvalidArgument, MemoryNetwork, Unavailable
 from pyswarm._api.sdk.backends.local import startup
-from pyswarm._io.ioutil import user_calls
+from pyswarm._io.loops import user_calls
 from pyswarm._runtime import self_check
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import IPAMOptions

@@ -16,8 +16,8 @@ from pyswarm import Cluster, TlsNetwork
 from pyswarm._core.dispatch.network_table import secret_of
 from pyswarm._core.node.handlers.nodes import drop_replica
 from pyswarm._core.node.members.rights import earliest_start
+from pyswarm._io.clock import wall_time
 from pyswarm._io.dataplane.mesh.tunnel import ACCEPT, HEAD, OPEN, StreamRequest
-from pyswarm._io.ioutil.clock import wall_time
 from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm._runtime.tls.readmission import Readmission
 from pyswarm.ca import RootCA

@@ -19,7 +19,7 @@ import trio
 
 from pyswarm import Cluster, TlsNetwork
 from pyswarm._core.node.base.messages import ForwardRequest, JoinRequest, RaftPacket
-from pyswarm._io.ioutil.net.shared_secret import unverified_context
+from pyswarm._io.net.shared_secret import unverified_context
 from pyswarm._runtime.tls import Credentials, connection, endpoint, frames, wire
 from pyswarm._runtime.tls.credentials import joining_context
 from pyswarm._runtime.tls.exchange import Hello, RootRequest, RootResponse

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
+from pyswarm._io.host.capabilities import can_make_namespaces
 
 pytestmark = pytest.mark.long
 

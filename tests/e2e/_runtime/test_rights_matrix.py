@@ -17,9 +17,9 @@ from pyswarm import Cluster
 from pyswarm._core.node.base.join import REMOVED_CODE
 from pyswarm._core.node.handlers.control import check_caller
 from pyswarm._core.node.members.rights import earliest_start
-from pyswarm._io.ioutil.net.addresses import split
-from pyswarm._io.ioutil.net.channel import Channel
-from pyswarm._io.ioutil.net.shared_secret import unverified_context
+from pyswarm._io.net.addresses import split
+from pyswarm._io.net.channel import Channel
+from pyswarm._io.net.shared_secret import unverified_context
 from pyswarm._runtime.tls import Credentials, connection, wire
 from pyswarm._runtime.tls.exchange import Hello
 from pyswarm.ca import RootCA, create_csr, create_key

@@ -13,7 +13,7 @@ import trio
 
 from pyswarm import Cluster, MemoryNetwork, TlsNetwork
 from pyswarm._core.node.base.messages import JoinRequest
-from pyswarm._io.ioutil.observe import Counters
+from pyswarm._io.observe import Counters
 from pyswarm._runtime.tls import Credentials, TlsEndpoint, joining, renewer
 from pyswarm._runtime.tls.exchange import CertificateRequest
 from pyswarm.ca import JoinToken, renewal

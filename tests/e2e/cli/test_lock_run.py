@@ -14,7 +14,7 @@ import pytest
 
 from pyswarm import DeadlineExceeded, InvalidArgument, blocking
 from pyswarm._api.sdk.leases.leased_command import PROGRAM, LeasedCommand, source
-from pyswarm._io.ioutil.host import procfs
+from pyswarm._io.host import procfs
 from support.calling_styles import daemon
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")

@@ -15,7 +15,7 @@ from click.testing import CliRunner
 from pyswarm import CallableExecutor, Cluster, Daemon, MemoryNetwork, cli
 from pyswarm._api.daemon import HostConfig, control, open_host
 from pyswarm._core.agent import TaskRejected
-from pyswarm._io.ioutil.observe import JsonFormatter, log_event
+from pyswarm._io.observe import JsonFormatter, log_event
 from pyswarm.cli.commands import pyswarm
 from support.swarms import WAIT_S
 

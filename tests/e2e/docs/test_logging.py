@@ -15,7 +15,7 @@ HELPERS = {
     "controller.outranked": "_api/sdk/leases/singletons.py",
     "partitions.assigned": "_api/sdk/leases/singletons.py",
     "singleton.failed": "_api/sdk/leases/partitions.py",
-    "loop.late": "_io/ioutil/clock.py",
+    "loop.late": "_io/clock.py",
     "problem.began": "_api/sdk/backends/local/incidents.py",
     "problem.ended": "_api/sdk/backends/local/incidents.py",
 }

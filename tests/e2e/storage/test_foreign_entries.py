@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 import pyswarm
-from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
-from pyswarm._io.ioutil.host.temporary import PREFIX, remove_tree
-from pyswarm._io.ioutil.net.listener import ListenAddress, listening
+from pyswarm._io.host.capabilities import can_make_namespaces
+from pyswarm._io.host.temporary import PREFIX, remove_tree
+from pyswarm._io.net.listener import ListenAddress, listening
 from pyswarm.blocking import Cluster
 from pyswarm.errors import FailedPrecondition, NotFound, WriteFailed
 from pyswarm.executors import ProcessExecutor

@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from pyswarm import blocking
-from pyswarm._io.ioutil.virtual import virtual_threads
+from pyswarm._io.virtual import virtual_threads
 from pyswarm.errors import FailedPrecondition, SwarmError, Unimplemented
 from pyswarm.testing import LocalSwarm
 

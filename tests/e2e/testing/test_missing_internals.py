@@ -12,7 +12,8 @@ import pytest
 import trio
 
 from pyswarm import CallableExecutor, Cluster, blocking
-from pyswarm._io.ioutil import internals, wsgi_servers
+from pyswarm._io import internals
+from pyswarm._io.host import wsgi_servers
 from pyswarm.errors import Unimplemented
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 

@@ -11,7 +11,7 @@ import time
 import pytest
 import trio
 
-from pyswarm._io.ioutil.virtual import virtual_clock
+from pyswarm._io.virtual import virtual_clock
 from pyswarm.blocking import Block
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 

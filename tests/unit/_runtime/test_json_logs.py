@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 
-from pyswarm._io.ioutil.observe import JsonFormatter, log_event
+from pyswarm._io.observe import JsonFormatter, log_event
 
 
 def test_fields_keep_their_names_and_values(caplog) -> None:

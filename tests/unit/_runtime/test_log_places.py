@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from pyswarm import ResourceExhausted
-from pyswarm._io.ioutil.host import open_files
+from pyswarm._io.host import open_files
 from pyswarm._runtime import log_places
 from pyswarm._runtime.log_places import READS, REMOTE_FOLLOWERS, LogPlaces, Place
 from support.limits import lower

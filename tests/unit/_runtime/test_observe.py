@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from pyswarm import CallableExecutor, Cluster
-from pyswarm._io.ioutil import observe
+from pyswarm._io import observe
 
 
 class Broken:

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from pyswarm._io.ioutil.waiter import Waiter
+from pyswarm._io.loops.waiter import Waiter
 from pyswarm.errors import Unavailable
 from pyswarm.raft import Entry, EntryKind
 from pyswarm.raftnode import forwarder

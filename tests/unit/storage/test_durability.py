@@ -9,7 +9,7 @@ import pytest
 from storage_crash_files import CrashFiles, FailingFiles
 from storage_helpers import Log, Model, batch, entries, entry, snapshot
 
-from pyswarm._io.ioutil.host.paths import sync_data
+from pyswarm._io.host.paths import sync_data
 from pyswarm.storage import DiskFull, DiskThread, StateFile
 
 pytestmark = pytest.mark.usefixtures("closes_its_files")

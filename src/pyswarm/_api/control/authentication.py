@@ -1,7 +1,7 @@
 """The frames that come before the control protocol on a swarm's port.
 
 The client selects the protocol with ALPN. Both sides then prove that they know the secret of
-``Cluster.form`` (:mod:`pyswarm._io.ioutil.net.shared_secret`)::
+``Cluster.form`` (:mod:`pyswarm._io.net.shared_secret`)::
 
     client            replica
     [nonce]           [nonce]
@@ -24,7 +24,7 @@ import attrs
 import msgpack
 
 from pyswarm._api.control.frames import BadFrame, Frames
-from pyswarm._io.ioutil.net.shared_secret import (
+from pyswarm._io.net.shared_secret import (
     CREDENTIAL_PREFIX,
     NONCE_BYTES,
     channel_binding,

@@ -43,8 +43,8 @@ import msgpack
 import trio
 
 from pyswarm._api.control.send_window import SendWindow
-from pyswarm._io.ioutil.host.task_identity import ByteStream as ByteStream
-from pyswarm._io.ioutil.waiter import Wakeup
+from pyswarm._io.host.task_identity import ByteStream as ByteStream
+from pyswarm._io.loops.waiter import Wakeup
 from pyswarm.errors import SwarmError
 from pyswarm.model.limits import Limit
 

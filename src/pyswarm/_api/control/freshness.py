@@ -14,7 +14,7 @@ from math import inf
 import trio
 
 from pyswarm._api.sdk.backends.protocols import StoreBackend
-from pyswarm._io.ioutil.clock import lease_clock
+from pyswarm._io.clock import lease_clock
 from pyswarm.errors import SwarmError
 
 CONFIRM_EVERY_S = 0.25

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from pyswarm._io.ioutil.host.paths import checked_path
+from pyswarm._io.host.paths import checked_path
 from pyswarm.errors import InvalidArgument, Unavailable
 
 SOCKET = "control.sock"

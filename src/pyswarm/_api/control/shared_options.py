@@ -29,9 +29,9 @@ import attrs
 import trio
 
 from pyswarm._api.control import rendezvous
-from pyswarm._io.ioutil.host import procfs
-from pyswarm._io.ioutil.host.temporary import open_locked, unlock_file
-from pyswarm._io.ioutil.recreatable import Recreatable
+from pyswarm._io.host import procfs
+from pyswarm._io.host.recreatable import Recreatable
+from pyswarm._io.host.temporary import open_locked, unlock_file
 from pyswarm.errors import FailedPrecondition
 
 FILE = "shared.options"

@@ -17,9 +17,9 @@ from pyswarm._api.control.authentication import DESCRIPTION_BYTES_MAX, Descripti
 from pyswarm._api.control.failover import Address, Failover, Replica
 from pyswarm._api.control.frames import IDLE_HEARTBEAT_S, BadFrame, Frames
 from pyswarm._api.control.rendezvous import SOCKET
-from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.host.task_identity import ByteStream, NodeLink, TaskCredential, in_process
-from pyswarm._io.ioutil.net.unix_sockets import connect_unix
+from pyswarm._io.host import fork
+from pyswarm._io.host.task_identity import ByteStream, NodeLink, TaskCredential, in_process
+from pyswarm._io.net.unix_sockets import connect_unix
 from pyswarm.errors import PeerUnreachable, Unavailable
 
 NODE = "its node"

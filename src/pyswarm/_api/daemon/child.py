@@ -34,21 +34,20 @@ from pyswarm._api.sdk.backends.local import constructors
 from pyswarm._api.sdk.backends.local.member import Member
 from pyswarm._api.sdk.operations import InProcess
 from pyswarm._core.agent.abilities import RestoresTasks
-from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.clock import OWN_PROCESS_HINT, LagMonitor
-from pyswarm._io.ioutil.errorgroups import plain_errors, run_alongside
-from pyswarm._io.ioutil.host import procfs
-from pyswarm._io.ioutil.host.private_paths import hide_from_tasks
-from pyswarm._io.ioutil.host.temporary import remove_tree
-from pyswarm._io.ioutil.loops import is_unattended, run_under_trio, trio_loop
-from pyswarm._io.ioutil.net.listener import (
+from pyswarm._io.clock import OWN_PROCESS_HINT, LagMonitor
+from pyswarm._io.failures.errorgroups import plain_errors, run_alongside
+from pyswarm._io.host import fork, procfs
+from pyswarm._io.host.private_paths import hide_from_tasks
+from pyswarm._io.host.temporary import remove_tree
+from pyswarm._io.loops import is_unattended, run_under_trio, trio_loop
+from pyswarm._io.net.listener import (
     ConnectionPlaces,
     ListenAddress,
     SocketStream,
     accept_all,
     listening,
 )
-from pyswarm._io.ioutil.observe import limit_observer, log_event
+from pyswarm._io.observe import limit_observer, log_event
 from pyswarm.errors import Internal, InvalidArgument, SwarmError, Unavailable, encode_error
 
 POLL_S = 0.1  # how often to look for reports, a change of the node's role, and a signal

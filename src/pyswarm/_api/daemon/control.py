@@ -15,9 +15,9 @@ from pathlib import Path
 from pyswarm._api.control.server import SOCKET_CLIENTS, ControlServer, MakeCluster, refuse_client
 from pyswarm._api.daemon.host import Host
 from pyswarm._api.daemon.rpc_methods import HostMethods
-from pyswarm._io.ioutil.errorgroups import run_alongside
-from pyswarm._io.ioutil.net.listener import ConnectionPlaces, ListenAddress, accept_all, listening
-from pyswarm._io.ioutil.observe import limit_observer
+from pyswarm._io.failures.errorgroups import run_alongside
+from pyswarm._io.net.listener import ConnectionPlaces, ListenAddress, accept_all, listening
+from pyswarm._io.observe import limit_observer
 
 
 @asynccontextmanager

@@ -22,11 +22,11 @@ from pyswarm._api.control.server import MakeCluster
 from pyswarm._api.daemon.control import serving
 from pyswarm._api.daemon.host import Host, HostConfig, open_host
 from pyswarm._api.daemon.paths import CONTROL, CONTROL_ADDRESS, api_socket
-from pyswarm._io.ioutil.errorgroups import plain_errors
-from pyswarm._io.ioutil.host import open_files, private_paths
-from pyswarm._io.ioutil.net.listener import parse_address
-from pyswarm._io.ioutil.net.tls_server import TlsFiles, verifying_context
-from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.failures.errorgroups import plain_errors
+from pyswarm._io.host import open_files, private_paths
+from pyswarm._io.net.listener import parse_address
+from pyswarm._io.net.tls_server import TlsFiles, verifying_context
+from pyswarm._io.observe import log_event
 from pyswarm._io.registry.client import LOOPBACK, RegistryClient
 from pyswarm.errors import InvalidArgument
 from pyswarm.storage.files import SystemFiles, replace_file

@@ -10,8 +10,8 @@ import attrs
 
 from pyswarm._api.sdk.operations import ApiObject, InProcess, reads, writes
 from pyswarm._core.docker_api.host_operations import HostStatus, InitSwarm, JoinSwarm
-from pyswarm._io.ioutil.loops import trio_loop
-from pyswarm._io.ioutil.net.addresses import DEFAULT_LISTEN
+from pyswarm._io.loops import trio_loop
+from pyswarm._io.net.addresses import DEFAULT_LISTEN
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Availability, SwarmSpec
 

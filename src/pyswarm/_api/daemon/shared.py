@@ -30,12 +30,12 @@ from pyswarm._api.control.shared_options import FILE as OPTIONS_FILE, SharedOpti
 from pyswarm._api.sdk.backends.local.constructors import StartPlan
 from pyswarm._api.sdk.backends.remote import RemoteBackend
 from pyswarm._base.backoff import backoffs
-from pyswarm._io.ioutil.errorgroups import plain_errors, run_alongside
-from pyswarm._io.ioutil.host.private_paths import hide_from_tasks
-from pyswarm._io.ioutil.host.temporary import unlock_file
-from pyswarm._io.ioutil.loops import is_unattended
-from pyswarm._io.ioutil.net.listener import ConnectionPlaces, ListenAddress, accept_all, listening
-from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.failures.errorgroups import plain_errors, run_alongside
+from pyswarm._io.host.private_paths import hide_from_tasks
+from pyswarm._io.host.temporary import unlock_file
+from pyswarm._io.loops import is_unattended
+from pyswarm._io.net.listener import ConnectionPlaces, ListenAddress, accept_all, listening
+from pyswarm._io.observe import log_event
 from pyswarm._runtime.bootstrap import PreparedNode
 from pyswarm._runtime.commit_hint import wait_replayed
 from pyswarm.errors import AlreadyExists, DirectoryInUse, Unavailable

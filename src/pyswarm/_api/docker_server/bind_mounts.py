@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from pyswarm._io.docker_client.engine import fields, items
-from pyswarm._io.ioutil.thread import in_thread
+from pyswarm._io.loops.thread import in_thread
 
 
 async def submount_warnings(host_config: Mapping[str, Any], *, is_local: bool) -> list[str]:

@@ -9,8 +9,8 @@ from typing import Any
 
 import trio
 
+from pyswarm._io.clock import wall_time
 from pyswarm._io.docker_client.engine import EngineClient
-from pyswarm._io.ioutil.clock import wall_time
 from pyswarm.errors import Unavailable
 
 RETRY_S = 0.5

@@ -31,8 +31,8 @@ from pyswarm._core.docker_api import local, operations
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.host_info import HostInfo
 from pyswarm._core.docker_api.local import ProcessListing
-from pyswarm._io.ioutil.host.process_table import host_cpu_seconds
-from pyswarm._io.ioutil.observe import limit_observer
+from pyswarm._io.host.process_table import host_cpu_seconds
+from pyswarm._io.observe import limit_observer
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import InvalidArgument, SwarmError, Unavailable, Unimplemented
 from pyswarm.executors.images import command_line, find_image

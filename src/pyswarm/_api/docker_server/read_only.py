@@ -17,7 +17,7 @@ import attrs
 from pyswarm._core.docker_api.errors import failure
 from pyswarm._core.docker_api.messages import Response
 from pyswarm._core.docker_api.rendering import json_response
-from pyswarm._io.ioutil.net.httpserver import Respond, Streaming
+from pyswarm._io.net.httpserver import Respond, Streaming
 from pyswarm.model.env_secrets import remove_secret_variables
 
 REFUSAL = (

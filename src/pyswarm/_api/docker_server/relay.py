@@ -34,8 +34,8 @@ from pyswarm._core.docker_api.messages import Response
 from pyswarm._core.docker_api.rendering import json_response
 from pyswarm._core.docker_api.versions import MAX_VERSION, MIN_VERSION, format_version
 from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, fields, items
-from pyswarm._io.ioutil.errorgroups import run_alongside
-from pyswarm._io.ioutil.net.httpserver import CHUNK_BYTES, Respond, Stream, Streaming
+from pyswarm._io.failures.errorgroups import run_alongside
+from pyswarm._io.net.httpserver import CHUNK_BYTES, Respond, Stream, Streaming
 from pyswarm.errors import SwarmError, Unavailable
 
 logger: logging.Logger = logging.getLogger("pyswarm.api")

@@ -50,15 +50,10 @@ from pyswarm._core.docker_api.versions import MAX_VERSION, format_version
 from pyswarm._core.node.handlers.nodes import TOKEN_ERROR
 from pyswarm._core.node.manager import NO_LEADER
 from pyswarm._core.orchestrator.task import Outdated
-from pyswarm._io.ioutil.clock import SystemClock
-from pyswarm._io.ioutil.net.httpserver import (
-    CONNECTIONS_MAX,
-    Headers,
-    HttpServer,
-    Respond,
-    Streaming,
-)
-from pyswarm._io.ioutil.net.listener import (
+from pyswarm._io.clock import SystemClock
+from pyswarm._io.failures.outcomes import TrackedWrites
+from pyswarm._io.net.httpserver import CONNECTIONS_MAX, Headers, HttpServer, Respond, Streaming
+from pyswarm._io.net.listener import (
     ConnectionPlaces,
     ListenAddress,
     SocketStream,
@@ -67,9 +62,8 @@ from pyswarm._io.ioutil.net.listener import (
     names_loopback,
     parse_address,
 )
-from pyswarm._io.ioutil.net.tls_server import TlsAcceptor, TlsStream
-from pyswarm._io.ioutil.observe import limit_observer
-from pyswarm._io.ioutil.outcomes import TrackedWrites
+from pyswarm._io.net.tls_server import TlsAcceptor, TlsStream
+from pyswarm._io.observe import limit_observer
 from pyswarm._io.registry.resolver import ImageResolver, LoginResolver
 from pyswarm._runtime import callers
 from pyswarm._runtime.log_broker import BATCH_LINES_MAX

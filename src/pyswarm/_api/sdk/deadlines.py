@@ -21,12 +21,12 @@ from typing import TYPE_CHECKING, TypeVar
 
 import trio
 
-from pyswarm._io.ioutil.calls import STOPPED, Call
-from pyswarm._io.ioutil.errorgroups import run_alongside
-from pyswarm._io.ioutil.outcomes import MAY_BE_APPLIED, with_unknown_outcome
-from pyswarm._io.ioutil.startable import Startable
-from pyswarm._io.ioutil.time_limit import CLEAN_UP_S, TimeLimit, time_left
-from pyswarm._io.ioutil.waiter import optional_timeout
+from pyswarm._api.sdk.time_limit import CLEAN_UP_S, TimeLimit, time_left
+from pyswarm._io.failures.errorgroups import run_alongside
+from pyswarm._io.failures.outcomes import MAY_BE_APPLIED, with_unknown_outcome
+from pyswarm._io.loops.calls import STOPPED, Call
+from pyswarm._io.loops.startable import Startable
+from pyswarm._io.loops.waiter import optional_timeout
 from pyswarm.errors import DeadlineExceeded, SwarmError, Unavailable
 
 if TYPE_CHECKING:

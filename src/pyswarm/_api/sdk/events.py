@@ -22,7 +22,7 @@ from pyswarm._base import steps
 from pyswarm._base.arguments import as_strings, check_type
 from pyswarm._base.exports import exported_by
 from pyswarm._base.machine import Caller, Reason
-from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.observe import log_event
 from pyswarm.errors import Compacted, InvalidArgument, Unavailable
 from pyswarm.model import (
     Config,

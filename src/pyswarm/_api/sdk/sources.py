@@ -19,8 +19,8 @@ import attrs
 
 from pyswarm._api.sdk import core
 from pyswarm._base.exports import exported_by
-from pyswarm._io.ioutil.thread import run_blocking
-from pyswarm._io.ioutil.user_calls import call_user
+from pyswarm._io.loops.thread import run_blocking
+from pyswarm._io.loops.user_calls import call_user
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Mount, MountType, ServiceSpec
 from pyswarm.model.commands import command_words, program_words, text_variables

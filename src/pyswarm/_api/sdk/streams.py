@@ -20,8 +20,8 @@ from weakref import WeakKeyDictionary, WeakSet
 import trio
 
 from pyswarm._base.exports import exported_by
-from pyswarm._io.ioutil.loops import NodeStopped, ReadAhead, TrioLoop
-from pyswarm._io.ioutil.tracebacks import shorten_traceback
+from pyswarm._io.failures.tracebacks import shorten_traceback
+from pyswarm._io.loops import NodeStopped, ReadAhead, TrioLoop
 from pyswarm.errors import Cancelled, FailedPrecondition, SwarmError
 
 T = TypeVar("T")

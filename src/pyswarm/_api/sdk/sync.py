@@ -17,11 +17,10 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, cast
 from pyswarm._api.sdk import streams
 from pyswarm._api.sdk.cached_specs import CachedSpecs
 from pyswarm._api.sdk.operations import ApiObject, operation_of
-from pyswarm._io.ioutil import startable
-from pyswarm._io.ioutil.loops import NodeStopped, TrioLoop
-from pyswarm._io.ioutil.startable import Closeable, HostedBlock, Started
-from pyswarm._io.ioutil.tracebacks import shorten_traceback
-from pyswarm._io.ioutil.user_calls import resolve
+from pyswarm._io.failures.tracebacks import shorten_traceback
+from pyswarm._io.loops import NodeStopped, TrioLoop, startable
+from pyswarm._io.loops.startable import Closeable, HostedBlock, Started
+from pyswarm._io.loops.user_calls import resolve
 from pyswarm.errors import FailedPrecondition, NotStarted, SwarmError, UsageError
 
 T = TypeVar("T")

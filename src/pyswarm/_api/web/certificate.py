@@ -12,10 +12,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from pyswarm._io.ioutil.clock import wall_time
-from pyswarm._io.ioutil.host.paths import as_private_file
-from pyswarm._io.ioutil.net.addresses import is_ip
-from pyswarm._io.ioutil.net.tls_server import certificate_context, logger
+from pyswarm._io.clock import wall_time
+from pyswarm._io.host.paths import as_private_file
+from pyswarm._io.net.addresses import is_ip
+from pyswarm._io.net.tls_server import certificate_context, logger
 from pyswarm.errors import InvalidArgument
 
 LIFETIME = timedelta(days=90)

@@ -30,8 +30,8 @@ from pyswarm._core.docker_api.errors import BUG
 from pyswarm._core.orchestrator.diagnosis import specific_reason
 from pyswarm._core.store import Change
 from pyswarm._core.store.sizes import retained_size
-from pyswarm._io.ioutil.clock import SystemClock
-from pyswarm._io.ioutil.errorgroups import leaves
+from pyswarm._io.clock import SystemClock
+from pyswarm._io.failures.errorgroups import leaves
 from pyswarm.errors import Compacted, SwarmError, Unavailable
 from pyswarm.model import Node, Service, Task
 from pyswarm.model.problems import kind_of

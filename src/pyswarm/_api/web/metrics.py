@@ -36,8 +36,8 @@ from pyswarm._base.durations import Durations, Histogram
 from pyswarm._core.orchestrator.diagnosis import UNHEALTHY_STATES
 from pyswarm._core.orchestrator.task import may_hold_node
 from pyswarm._core.store.view import View
-from pyswarm._io.ioutil.host.disk_space import FIGURES
-from pyswarm._io.ioutil.loops import ASK_TIMEOUT_S
+from pyswarm._io.host.disk_space import FIGURES
+from pyswarm._io.loops import ASK_TIMEOUT_S
 from pyswarm.errors import Cancelled, DeadlineExceeded, Unavailable
 from pyswarm.model import NodeState, Role, TaskState
 from pyswarm.model.label_settings import SCHEDULE

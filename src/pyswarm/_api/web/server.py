@@ -27,6 +27,7 @@ import trio
 from pyswarm._api.sdk.admin.dashboard import Dashboard as Dashboard
 from pyswarm._api.sdk.backends.protocols import has_node
 from pyswarm._api.sdk.deadlines import limited_block
+from pyswarm._api.sdk.tracing import Untraced
 from pyswarm._api.sdk.workloads.logs import TaskLine
 from pyswarm._api.sdk.workloads.services import ServiceHandle
 from pyswarm._api.web.certificate import ServerCertificate
@@ -39,22 +40,21 @@ from pyswarm._base.steps import SERVICE_COST
 from pyswarm._core.docker_api.errors import answer_to, failure
 from pyswarm._core.docker_api.messages import Response, Streamed
 from pyswarm._core.docker_api.rendering import document
-from pyswarm._io.ioutil.clock import SystemClock
-from pyswarm._io.ioutil.host.paths import absolute_path
-from pyswarm._io.ioutil.net.addresses import HostPort, advertise_address, is_ip, is_loopback, split
-from pyswarm._io.ioutil.net.httpserver import HttpServer, Streaming
-from pyswarm._io.ioutil.net.listener import (
+from pyswarm._io.clock import SystemClock
+from pyswarm._io.host.paths import absolute_path
+from pyswarm._io.host.platforms import require_unix
+from pyswarm._io.loops.startable import Startable
+from pyswarm._io.net.addresses import HostPort, advertise_address, is_ip, is_loopback, split
+from pyswarm._io.net.httpserver import HttpServer, Streaming
+from pyswarm._io.net.listener import (
     ConnectionPlaces,
     ListenAddress,
     SocketStream,
     accept_all,
     listening,
 )
-from pyswarm._io.ioutil.net.tls_server import TlsAcceptor
-from pyswarm._io.ioutil.observe import ObservingNode, limit_observer
-from pyswarm._io.ioutil.platforms import require_unix
-from pyswarm._io.ioutil.startable import Startable
-from pyswarm._io.ioutil.tracing import Untraced
+from pyswarm._io.net.tls_server import TlsAcceptor
+from pyswarm._io.observe import ObservingNode, limit_observer
 from pyswarm._runtime import callers
 from pyswarm.errors import (
     FailedPrecondition,

@@ -19,7 +19,7 @@ from pyswarm._core.agent import Operation, Perform, Started, TaskFailed
 from pyswarm._core.network import DnsClient
 from pyswarm._io.dataplane.overlay import TaskNetworks
 from pyswarm._io.dataplane.task_names import TaskNames
-from pyswarm._io.ioutil import fork
+from pyswarm._io.host import fork
 from pyswarm.model import Task
 
 ENGINE_NETWORK = "engine"  # stands for a container's other networks, which are not internal

@@ -21,7 +21,7 @@ from zlib import crc32
 import attrs
 
 from pyswarm._core.agent import TaskContext, parse_environment
-from pyswarm._io.ioutil.host.process_table import listening
+from pyswarm._io.host.process_table import listening
 from pyswarm.model import PortConfig, PublishMode, Task
 from pyswarm.model.loopback import is_of_network
 from pyswarm.model.states import Protocol

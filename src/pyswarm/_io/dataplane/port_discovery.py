@@ -19,11 +19,11 @@ import trio
 
 from pyswarm._core.agent import Executor, TaskContext
 from pyswarm._core.agent.abilities import ListsProcesses
+from pyswarm._io.clock import virtual_clock
 from pyswarm._io.dataplane.host_ports import ADDRESS, DNS, port_name
-from pyswarm._io.ioutil.clock import virtual_clock
-from pyswarm._io.ioutil.host.process_table import listening
-from pyswarm._io.ioutil.host.socket_table import listeners
-from pyswarm._io.ioutil.thread import in_thread
+from pyswarm._io.host.process_table import listening
+from pyswarm._io.host.socket_table import listeners
+from pyswarm._io.loops.thread import in_thread
 from pyswarm.errors import SwarmError
 from pyswarm.model import PortConfig, PublishMode, Task
 from pyswarm.model.session import WILDCARD

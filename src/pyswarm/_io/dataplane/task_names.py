@@ -22,12 +22,12 @@ import trio
 from pyswarm._core.agent import TaskContext, parse_environment
 from pyswarm._core.network import DnsClient, Names, NetworksView
 from pyswarm._core.network.topology import ChangeKey
+from pyswarm._io.clock import virtual_clock
 from pyswarm._io.dataplane.host_ports import ADDRESS, DNS, HAS_LOOPBACK_NETWORK
 from pyswarm._io.dataplane.hosts_files import HOSTS, HostsFiles
 from pyswarm._io.dataplane.port_discovery import PortWatcher
-from pyswarm._io.ioutil.clock import virtual_clock
-from pyswarm._io.ioutil.host.host_report import HostReport
-from pyswarm._io.ioutil.waiter import RepeatingEvent
+from pyswarm._io.host.host_report import HostReport
+from pyswarm._io.loops.waiter import RepeatingEvent
 from pyswarm.model import PortConfig, Task
 from pyswarm.model.limits import Observe
 from pyswarm.model.loopback import loopback_of

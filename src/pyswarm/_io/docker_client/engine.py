@@ -1,6 +1,6 @@
 """A client of the Docker Engine API, for engines and for the managers of Docker's swarms.
 
-Each request has its own connection (``ioutil.httpclient``), which costs less than a tenth of a
+Each request has its own connection (``net.httpclient``), which costs less than a tenth of a
 millisecond on a Unix socket. Over ssh it takes up to a second, so connections may be reused.
 
 Engines differ in how they report an empty value: ``null``, an empty list, or no field at all.
@@ -17,12 +17,12 @@ from urllib.parse import urlencode
 
 import trio
 
+from pyswarm._io.clock import monotonic
 from pyswarm._io.docker_client.addresses import EngineAddress
 from pyswarm._io.docker_client.ssh import CONNECT_TIMEOUT_S
-from pyswarm._io.ioutil.clock import monotonic
-from pyswarm._io.ioutil.errorgroups import run_alongside
-from pyswarm._io.ioutil.net.httpclient import HttpReply, exchange
-from pyswarm._io.ioutil.outcomes import with_unknown_outcome
+from pyswarm._io.failures.errorgroups import run_alongside
+from pyswarm._io.failures.outcomes import with_unknown_outcome
+from pyswarm._io.net.httpclient import HttpReply, exchange
 from pyswarm.errors import NotFound, SwarmError, Unavailable
 
 VERSION = (1, 47)

@@ -26,8 +26,8 @@ from pyswarm._base.backoff import backoffs
 from pyswarm._core.agent import LogLine
 from pyswarm._io.docker_client.engine import EngineClient, NoSuchObject, fields
 from pyswarm._io.docker_client.output import LineAssembler, seconds
-from pyswarm._io.ioutil.errorgroups import run_alongside
-from pyswarm._io.ioutil.net.httpclient import HttpReply
+from pyswarm._io.failures.errorgroups import run_alongside
+from pyswarm._io.net.httpclient import HttpReply
 from pyswarm.errors import Unavailable
 
 RETRY_S = 0.5

@@ -1,6 +1,6 @@
 """Fetches a URL from a registry, with redirects and through the environment's proxy, within limits.
 
-:mod:`pyswarm._io.ioutil.net.http_request` is the client, and is loaded with the first request.
+:mod:`pyswarm._io.net.http_request` is the client, and is loaded with the first request.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from urllib.parse import urljoin, urlsplit
 
 import attrs
 
-from pyswarm._io.ioutil.net.proxies import proxy_for
+from pyswarm._io.net.proxies import proxy_for
 from pyswarm.errors import FailedPrecondition, Unavailable
 
 BODY_BYTES_MAX = 4 * 1024 * 1024  # what registries limit manifests to
@@ -81,7 +81,7 @@ async def _fetch_once(
         raise FailedPrecondition(f"unsupported address: {url.partition('?')[0]}")
     if parts.scheme == "http" and not may_be_plain:
         raise FailedPrecondition(f"{parts.netloc} would be contacted without TLS")
-    from pyswarm._io.ioutil.net.http_request import send_request
+    from pyswarm._io.net.http_request import send_request
 
     proxy = proxy_for(parts, os.environ)
     try:

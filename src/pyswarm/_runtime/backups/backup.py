@@ -24,8 +24,8 @@ import attrs
 
 from pyswarm._core.node import NodeRecord
 from pyswarm._core.node.base.record import RECORD
-from pyswarm._io.ioutil.host.paths import checked_path
-from pyswarm._io.ioutil.host.temporary import unlock_file
+from pyswarm._io.host.paths import checked_path
+from pyswarm._io.host.temporary import unlock_file
 from pyswarm._runtime.backups.backup_info import Backup as Backup
 from pyswarm._runtime.tls.keyfiles import DIRECTORY as CERTIFICATES
 from pyswarm.errors import (

@@ -14,10 +14,10 @@ from pyswarm._core.backups.requests import retrying
 from pyswarm._core.node.formation import has_data
 from pyswarm._core.node.snapshots import replay_log
 from pyswarm._core.store import Store
-from pyswarm._io.ioutil.clock import SystemClock
-from pyswarm._io.ioutil.host.temporary import scratch_directory
-from pyswarm._io.ioutil.net.addresses import HostPort, bind_tcp
-from pyswarm._io.ioutil.net.shared_secret import NEW_SECRET
+from pyswarm._io.clock import SystemClock
+from pyswarm._io.host.temporary import scratch_directory
+from pyswarm._io.net.addresses import HostPort, bind_tcp
+from pyswarm._io.net.shared_secret import NEW_SECRET
 from pyswarm._runtime.backups.backup import copy_files
 from pyswarm._runtime.backups.backup_restore import new_reader
 from pyswarm._runtime.backups.object_store import BackupLocation

@@ -10,8 +10,8 @@ from pyswarm._base.env import system_entropy
 from pyswarm._core.backups.founding import Empty, Founder, InUse, Restored, in_use_error
 from pyswarm._core.backups.layout import Codec
 from pyswarm._core.backups.reader import Reader
-from pyswarm._io.ioutil.clock import SystemClock
-from pyswarm._io.ioutil.host.memory import release_free_memory
+from pyswarm._io.clock import SystemClock
+from pyswarm._io.host.memory import release_free_memory
 from pyswarm._runtime.backups.object_store import BackupLocation
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Swarm

@@ -33,10 +33,10 @@ from pyswarm._core.backups.requests import (
     StoreRequest,
     TimeLimits,
 )
-from pyswarm._io.ioutil.errorgroups import plain_errors
-from pyswarm._io.ioutil.host.paths import checked_path
-from pyswarm._io.ioutil.net.shared_secret import NEW_SECRET, derive_keys
-from pyswarm._io.ioutil.platforms import require_unix
+from pyswarm._io.failures.errorgroups import plain_errors
+from pyswarm._io.host.paths import checked_path
+from pyswarm._io.host.platforms import require_unix
+from pyswarm._io.net.shared_secret import NEW_SECRET, derive_keys
 from pyswarm._runtime.backups.backup import MANIFEST_FILE
 from pyswarm._runtime.cloud.cloud_store import CloudStore
 from pyswarm.errors import InvalidArgument, shown

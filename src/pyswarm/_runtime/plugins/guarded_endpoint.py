@@ -13,9 +13,9 @@ from math import inf
 
 import trio
 
-from pyswarm._io.ioutil.errorgroups import plain_errors
-from pyswarm._io.ioutil.observe import announce_error, log_event
-from pyswarm._io.ioutil.user_calls import without_message
+from pyswarm._io.failures.errorgroups import plain_errors
+from pyswarm._io.loops.user_calls import without_message
+from pyswarm._io.observe import announce_error, log_event
 from pyswarm._runtime.network import OnBroken, TransportEndpoint
 from pyswarm._runtime.plugins.plugin_faults import PluginFaults
 

@@ -21,8 +21,8 @@ import trio
 from pyswarm._base.arguments import check_function
 from pyswarm._base.backoff import backoffs
 from pyswarm._core.orchestrator.address_usage import DEFAULT_IPAM, awaits_subnets
-from pyswarm._io.ioutil.calls import nothing
-from pyswarm._io.ioutil.user_calls import call_driver
+from pyswarm._io.loops.calls import nothing
+from pyswarm._io.loops.user_calls import call_driver
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import DeadlineExceeded, InvalidArgument, NotFound, SwarmError, Unavailable
 from pyswarm.ipam.driver import IpamDriver, SubnetRequest, granted_subnets

@@ -27,7 +27,7 @@ from pyswarm._core.node import NodeMachine
 from pyswarm._core.node.base.effects import FetchPayloads
 from pyswarm._core.node.base.inputs import PayloadsFetched
 from pyswarm._core.store import Reader
-from pyswarm._io.ioutil.user_calls import call_driver
+from pyswarm._io.loops.user_calls import call_driver
 from pyswarm._runtime.plugins.plugin_faults import PluginFaults
 from pyswarm.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
 from pyswarm.model import TaskState

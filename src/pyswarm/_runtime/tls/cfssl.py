@@ -17,7 +17,7 @@ import attrs
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from pyswarm._io.ioutil.host.paths import as_private_file
+from pyswarm._io.host.paths import as_private_file
 from pyswarm._runtime.tls.credentials import Credentials
 from pyswarm._runtime.tls.external import SIGN_TIMEOUT_S, SigningFunction, SigningRequest
 from pyswarm.ca import RootCA

@@ -14,7 +14,7 @@ import attrs
 from cryptography import x509
 from trio.to_thread import run_sync
 
-from pyswarm._io.ioutil.clock import SystemClock
+from pyswarm._io.clock import SystemClock
 from pyswarm._runtime.tls.cfssl import Cfssl, check_server, signing_function, signs_under
 from pyswarm._runtime.tls.credentials import Credentials
 from pyswarm._runtime.tls.external import SigningFunction, probe

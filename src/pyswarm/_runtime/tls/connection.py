@@ -20,9 +20,9 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from pyswarm._core.node.base.lanes import FRAGMENT_BYTES, TransferAdvanced, TransferMeter
 from pyswarm._core.node.members.silence import PROBE_AFTER_S, SILENT_S, SilenceDetector
-from pyswarm._io.ioutil.clock import wall_time
-from pyswarm._io.ioutil.concurrency import BurstHint
-from pyswarm._io.ioutil.net.channel import Channel
+from pyswarm._io.clock import wall_time
+from pyswarm._io.loops.concurrency import BurstHint
+from pyswarm._io.net.channel import Channel
 from pyswarm._runtime.tls import wire
 from pyswarm._runtime.tls.credentials import certificate_of
 from pyswarm._runtime.tls.exchange import Hello, Ping, RootRequest

@@ -17,8 +17,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from pyswarm._base.env import Entropy, system_entropy
-from pyswarm._io.ioutil.host.paths import as_private_file
-from pyswarm._io.ioutil.net.shared_secret import CONTROL_PROTOCOL
+from pyswarm._io.host.paths import as_private_file
+from pyswarm._io.net.shared_secret import CONTROL_PROTOCOL
 from pyswarm.ca import Issuer, NodeCertificate, RootCA, create_csr, create_key
 from pyswarm.ca.certificate import dump_bundle, find_anchor, find_path, load_bundle, signed_by
 from pyswarm.ca.keys import load_key, public_der, public_key_of

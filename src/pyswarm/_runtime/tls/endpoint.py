@@ -39,11 +39,11 @@ from pyswarm._core.node.base.lanes import FRAGMENT_BYTES, TransferAdvanced
 from pyswarm._core.node.base.messages import RaftPacket
 from pyswarm._core.node.members.rights import Rights
 from pyswarm._core.node.members.silence import CHECK_EVERY_S, PROBE_AFTER_S, Remedy, SilenceDetector
-from pyswarm._io.ioutil.clock import wall_time
-from pyswarm._io.ioutil.errorgroups import cause_of, contained
-from pyswarm._io.ioutil.net.addresses import split
-from pyswarm._io.ioutil.net.channel import Channel
-from pyswarm._io.ioutil.net.shared_secret import CONTROL_PROTOCOL
+from pyswarm._io.clock import wall_time
+from pyswarm._io.failures.errorgroups import cause_of, contained
+from pyswarm._io.net.addresses import split
+from pyswarm._io.net.channel import Channel
+from pyswarm._io.net.shared_secret import CONTROL_PROTOCOL
 from pyswarm._runtime.network import OnBroken, Receive
 from pyswarm._runtime.tls import wire
 from pyswarm._runtime.tls.clones import Clones

@@ -17,7 +17,7 @@ import attrs
 from pyswarm._core.node.members.rights import earliest_start, role_for
 from pyswarm._core.node.snapshots import replay_log as replay_log
 from pyswarm._core.store import Store
-from pyswarm._io.ioutil.clock import wall_time
+from pyswarm._io.clock import wall_time
 from pyswarm._runtime.tls.cfssl import signing_function
 from pyswarm._runtime.tls.credentials import Credentials, joining_context
 from pyswarm._runtime.tls.endpoint import REMOVED

@@ -20,8 +20,8 @@ import trio
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from pyswarm._base.exports import exported_by
-from pyswarm._io.ioutil.clock import simulated_clock
-from pyswarm._io.ioutil.user_calls import call_driver
+from pyswarm._io.clock import simulated_clock
+from pyswarm._io.loops.user_calls import call_driver
 from pyswarm._runtime.tls.credentials import Credentials
 from pyswarm._runtime.tls.trial import try_handshake
 from pyswarm.ca import NodeCertificate, RootCA, create_key

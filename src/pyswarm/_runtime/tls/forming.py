@@ -1,7 +1,7 @@
 """The exchange by which replicas that share a secret ask each other for their state.
 
 The replicas may have no certificates yet, so both sides prove their knowledge of the secret
-(:mod:`pyswarm._io.ioutil.net.shared_secret`)::
+(:mod:`pyswarm._io.net.shared_secret`)::
 
     FormOpen       caller's nonce
     FormChallenge  peer's nonce
@@ -21,8 +21,8 @@ import attrs
 import trio
 
 from pyswarm._core.node.formation import NoAnswer, PeerState
-from pyswarm._io.ioutil.errorgroups import contained
-from pyswarm._io.ioutil.net.shared_secret import (
+from pyswarm._io.failures.errorgroups import contained
+from pyswarm._io.net.shared_secret import (
     KEY_BYTES,
     NONCE_BYTES,
     channel_binding,

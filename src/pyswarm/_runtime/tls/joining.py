@@ -21,13 +21,13 @@ from pyswarm._base.env import system_entropy
 from pyswarm._core.node.base.join import node_id_for
 from pyswarm._core.node.base.messages import JoinReply, JoinRequest
 from pyswarm._core.node.manager import MANAGER_COUNT_KEY
-from pyswarm._io.ioutil.clock import wall_time
-from pyswarm._io.ioutil.errorgroups import run_alongside
-from pyswarm._io.ioutil.net.addresses import split
-from pyswarm._io.ioutil.net.channel import Channel
-from pyswarm._io.ioutil.net.resolver import connect_any, resolve
-from pyswarm._io.ioutil.net.shared_secret import unverified_context
-from pyswarm._io.ioutil.outcomes import TrackedWrites, write_attempt
+from pyswarm._io.clock import wall_time
+from pyswarm._io.failures.errorgroups import run_alongside
+from pyswarm._io.failures.outcomes import TrackedWrites, write_attempt
+from pyswarm._io.net.addresses import split
+from pyswarm._io.net.channel import Channel
+from pyswarm._io.net.resolver import connect_any, resolve
+from pyswarm._io.net.shared_secret import unverified_context
 from pyswarm._runtime.tls import wire
 from pyswarm._runtime.tls.clocks import check_clock
 from pyswarm._runtime.tls.connection import (

@@ -15,8 +15,8 @@ import attrs
 
 from pyswarm._base.arguments import check_function
 from pyswarm._base.exports import exported_by
-from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.net import addresses
+from pyswarm._io.host import fork
+from pyswarm._io.net import addresses
 from pyswarm._runtime.network import Receive
 from pyswarm._runtime.tls.credentials import Credentials
 from pyswarm._runtime.tls.endpoint import OnFormation, TlsEndpoint

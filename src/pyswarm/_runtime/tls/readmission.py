@@ -15,7 +15,7 @@ import trio
 
 from pyswarm._core.node import FromPeer
 from pyswarm._core.node.formation import NoAnswer, PeerState
-from pyswarm._io.ioutil.errorgroups import contained
+from pyswarm._io.failures.errorgroups import contained
 from pyswarm._runtime.driver import INBOX_MAX
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.tls.forming import ask_peer

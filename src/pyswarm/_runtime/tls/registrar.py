@@ -25,7 +25,7 @@ from pyswarm._core.node.base.messages import JoinReply, JoinRequest
 from pyswarm._core.node.handlers.nodes import role_of
 from pyswarm._core.node.machine import NOT_A_MANAGER
 from pyswarm._core.node.members.rights import earliest_start, role_for
-from pyswarm._io.ioutil.errorgroups import contained
+from pyswarm._io.failures.errorgroups import contained
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.tls import expiry
 from pyswarm._runtime.tls.cfssl import signing_function

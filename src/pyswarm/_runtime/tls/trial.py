@@ -9,7 +9,7 @@ from __future__ import annotations
 import ssl
 from contextlib import suppress
 
-from pyswarm._io.ioutil.clock import wall_time
+from pyswarm._io.clock import wall_time
 from pyswarm._runtime.tls.credentials import Credentials
 from pyswarm.ca import RootCA
 from pyswarm.errors import InvalidCertificate

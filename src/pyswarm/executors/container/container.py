@@ -23,7 +23,7 @@ from pyswarm._io.docker_client.engine import (
     items,
 )
 from pyswarm._io.docker_client.output import seconds
-from pyswarm._io.ioutil.errorgroups import run_alongside
+from pyswarm._io.failures.errorgroups import run_alongside
 from pyswarm.errors import Unavailable
 from pyswarm.executors.blame import details_of_refusal
 from pyswarm.executors.container.execs import CANNOT_RUN, NOT_FOUND

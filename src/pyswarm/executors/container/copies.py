@@ -12,7 +12,7 @@ from pyswarm._io.docker_client.engine import (
     EngineRefusal,
     NoSuchObject,
 )
-from pyswarm._io.ioutil.errorgroups import run_alongside
+from pyswarm._io.failures.errorgroups import run_alongside
 from pyswarm.errors import FailedPrecondition, NotFound
 
 

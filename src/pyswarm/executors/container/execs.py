@@ -18,7 +18,7 @@ from pyswarm._base.backoff import backoffs
 from pyswarm._core.agent import TaskFailed
 from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal
 from pyswarm._io.docker_client.output import FrameSplitter
-from pyswarm._io.ioutil.net.httpclient import CHUNK_BYTES
+from pyswarm._io.net.httpclient import CHUNK_BYTES
 from pyswarm.errors import SwarmError
 from pyswarm.model.engine import Command
 

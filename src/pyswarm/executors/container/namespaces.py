@@ -41,7 +41,7 @@ from pyswarm._io.docker_client.engine import (
     fields,
     streamed_error,
 )
-from pyswarm._io.ioutil.host.code_archive import Entry, write_archive
+from pyswarm._io.host.code_archive import Entry, write_archive
 from pyswarm.executors.container.mutations import create, delete, shield_request
 from pyswarm.executors.container.networks import (
     Endpoints,

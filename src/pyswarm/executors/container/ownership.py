@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from pyswarm._io.docker_client.engine import fields
-from pyswarm._io.ioutil.host.procfs import stat_fields
+from pyswarm._io.host.procfs import stat_fields
 
 TASK_LABEL, NODE_LABEL = "org.pyswarm.task", "org.pyswarm.node"
 """The labels by which a node recognises its containers."""

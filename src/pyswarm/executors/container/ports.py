@@ -14,7 +14,7 @@ from typing import Any
 from pyswarm._core.agent import TaskContext, parse_environment
 from pyswarm._io.dataplane.host_ports import port_name
 from pyswarm._io.docker_client.engine import fields, items
-from pyswarm._io.ioutil.net.addresses import is_local_address
+from pyswarm._io.net.addresses import is_local_address
 from pyswarm.model.specs import PortConfig
 from pyswarm.model.states import Protocol, PublishMode
 

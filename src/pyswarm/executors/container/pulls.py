@@ -24,8 +24,8 @@ import attrs
 import trio
 
 from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal, fields, streamed_error
-from pyswarm._io.ioutil.errorgroups import run_alongside
-from pyswarm._io.ioutil.waiter import optional_timeout
+from pyswarm._io.failures.errorgroups import run_alongside
+from pyswarm._io.loops.waiter import optional_timeout
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.images import ImageReference
 from pyswarm.model.stored_texts import STALLED

@@ -23,9 +23,9 @@ from typing import Any, BinaryIO
 from pyswarm._core.agent import TaskContext, TaskFile, TaskRejected
 from pyswarm._io.docker_client.addresses import EngineAddress
 from pyswarm._io.docker_client.engine import items
-from pyswarm._io.ioutil.host.paths import make_directory
-from pyswarm._io.ioutil.host.programs import run_program
-from pyswarm._io.ioutil.host.temporary import TemporaryDirectory, is_temporary, remove_tree, sweep
+from pyswarm._io.host.paths import make_directory
+from pyswarm._io.host.programs import run_program
+from pyswarm._io.host.temporary import TemporaryDirectory, is_temporary, remove_tree, sweep
 from pyswarm.executors.directories import MEMORY_PLACE, is_memory, relative
 
 

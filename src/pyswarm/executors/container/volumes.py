@@ -16,7 +16,7 @@ from typing import Any
 from pyswarm._core.agent import TaskRejected
 from pyswarm._io.docker_client.engine import EngineClient, NoSuchObject, fields, items
 from pyswarm._io.docker_client.output import seconds
-from pyswarm._io.ioutil.thread import run_in_own_thread
+from pyswarm._io.loops.thread import run_in_own_thread
 from pyswarm.executors.credentials import User
 from pyswarm.executors.volumes import Volumes, reject_other_options
 from pyswarm.model.engine import Volume

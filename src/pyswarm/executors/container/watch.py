@@ -16,8 +16,8 @@ import trio
 
 from pyswarm._base.backoff import backoffs
 from pyswarm._io.docker_client.engine import HANG_HINT, EngineClient, EngineRefusal, fields
-from pyswarm._io.ioutil.errorgroups import first_error, run_alongside
-from pyswarm._io.ioutil.waiter import RepeatingEvent
+from pyswarm._io.failures.errorgroups import first_error, run_alongside
+from pyswarm._io.loops.waiter import RepeatingEvent
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.executors.container.leftovers import Leftovers
 

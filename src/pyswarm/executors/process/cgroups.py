@@ -25,8 +25,8 @@ from contextlib import suppress
 from math import inf
 from pathlib import Path
 
-from pyswarm._io.ioutil.host.paths import make_directory
-from pyswarm._io.ioutil.host.temporary import FileLock
+from pyswarm._io.host.paths import make_directory
+from pyswarm._io.host.temporary import FileLock
 from pyswarm.errors import TaskRejected
 from pyswarm.model.resources import NANO, ResourceRequirements
 

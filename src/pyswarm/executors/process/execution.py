@@ -22,7 +22,7 @@ from typing import Any
 import attrs
 import trio
 
-from pyswarm._io.ioutil import fork
+from pyswarm._io.host import fork
 from pyswarm.errors import TaskFailed, TaskRejected
 from pyswarm.model.engine import Command
 

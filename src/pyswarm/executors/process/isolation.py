@@ -19,10 +19,10 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from pyswarm._io.ioutil.host import private_paths
-from pyswarm._io.ioutil.host.capabilities import effective as effective_capabilities
-from pyswarm._io.ioutil.host.interpreter import KEYWORD_HINT, Interpreter
-from pyswarm._io.ioutil.host.programs import source
+from pyswarm._io.host import private_paths
+from pyswarm._io.host.capabilities import effective as effective_capabilities
+from pyswarm._io.host.interpreter import KEYWORD_HINT, Interpreter
+from pyswarm._io.host.programs import source
 from pyswarm.errors import TaskFailed
 from pyswarm.executors.process.sandbox import is_inside
 from pyswarm.executors.process.sandbox_plan import EMPTY_PLAN

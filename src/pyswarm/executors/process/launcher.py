@@ -18,12 +18,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 
-from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.fork import no_fork
-from pyswarm._io.ioutil.host.interpreter import Interpreter, find_interpreter
-from pyswarm._io.ioutil.host.open_files import restore_limit
-from pyswarm._io.ioutil.host.programs import ReapedProcess, source
-from pyswarm._io.ioutil.thread import DedicatedThread
+from pyswarm._io.host import fork
+from pyswarm._io.host.fork import no_fork
+from pyswarm._io.host.interpreter import Interpreter, find_interpreter
+from pyswarm._io.host.open_files import restore_limit
+from pyswarm._io.host.programs import ReapedProcess, source
+from pyswarm._io.loops.thread import DedicatedThread
 from pyswarm.errors import TaskFailed
 from pyswarm.executors.process.execution import encode_frame
 from pyswarm.executors.process.isolation import run_helper
@@ -38,7 +38,7 @@ PROGRAMS = (
     "pyswarm.executors.process.landlock",
     "pyswarm.executors.process.handover",
     "pyswarm.executors.process.memory_watch",
-    "pyswarm._io.ioutil.host.tree_removal",
+    "pyswarm._io.host.tree_removal",
 )
 """The programs that a zygote receives, in this order."""
 

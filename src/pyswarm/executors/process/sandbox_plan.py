@@ -19,9 +19,9 @@ import attrs
 
 from pyswarm._core.agent.executor import TaskContext
 from pyswarm._io.dataplane.hosts_files import PARTIAL, host_lines, hosts_file, read_host_entries
-from pyswarm._io.ioutil.host.capabilities import capabilities_to_drop, capability_numbers
-from pyswarm._io.ioutil.host.paths import make_directory, native_path
-from pyswarm._io.ioutil.host.task_identity import SOCKET_TARGET
+from pyswarm._io.host.capabilities import capabilities_to_drop, capability_numbers
+from pyswarm._io.host.paths import make_directory, native_path
+from pyswarm._io.host.task_identity import SOCKET_TARGET
 from pyswarm.errors import TaskRejected
 from pyswarm.executors.credentials import User
 from pyswarm.executors.directories import (

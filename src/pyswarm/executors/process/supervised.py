@@ -21,9 +21,9 @@ import trio
 
 from pyswarm._base.backoff import backoffs
 from pyswarm._core.agent.executor import SPEC_ERROR, Exited, TaskContext
-from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.host.process_table import kill_rest
-from pyswarm._io.ioutil.thread import run_in_own_thread
+from pyswarm._io.host import fork
+from pyswarm._io.host.process_table import kill_rest
+from pyswarm._io.loops.thread import run_in_own_thread
 from pyswarm.errors import TaskFailed, TaskGone, TemporaryFailure
 from pyswarm.executors.process.execution import (
     CANNOT_RUN,

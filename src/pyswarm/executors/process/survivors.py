@@ -27,11 +27,11 @@ import msgpack
 
 from pyswarm._core.agent.abilities import AdoptedTask
 from pyswarm._core.agent.context import task_context
-from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.clock import monotonic
-from pyswarm._io.ioutil.host.paths import make_directory
-from pyswarm._io.ioutil.host.process_table import kill_rest
-from pyswarm._io.ioutil.host.temporary import remove_tree
+from pyswarm._io.clock import monotonic
+from pyswarm._io.host import fork
+from pyswarm._io.host.paths import make_directory
+from pyswarm._io.host.process_table import kill_rest
+from pyswarm._io.host.temporary import remove_tree
 from pyswarm.executors.process.handover import OUTCOME, SOCKET, SUMMARY
 from pyswarm.executors.process.supervised import TASK_TOKEN_VARIABLE, Launch, ProcessTask
 from pyswarm.model.objects import Task

@@ -16,9 +16,9 @@ from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path
 
-from pyswarm._io.ioutil.host.host_report import HostReport
-from pyswarm._io.ioutil.host.paths import native_path
-from pyswarm._io.ioutil.thread import DedicatedThread
+from pyswarm._io.host.host_report import HostReport
+from pyswarm._io.host.paths import native_path
+from pyswarm._io.loops.thread import DedicatedThread
 from pyswarm.executors.process.supervised import ProcessTask
 
 FILES, LIMITS = "secrets or configs", "resource limits"

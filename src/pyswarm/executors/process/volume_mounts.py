@@ -14,8 +14,8 @@ from collections.abc import Mapping
 
 import attrs
 
-from pyswarm._io.ioutil.net.resolver import LookupFailed, look_up
-from pyswarm._io.ioutil.thread import DedicatedThread
+from pyswarm._io.loops.thread import DedicatedThread
+from pyswarm._io.net.resolver import LookupFailed, look_up
 from pyswarm.errors import TaskFailed
 from pyswarm.executors.process import sandbox
 from pyswarm.executors.volume_options import (

@@ -16,7 +16,7 @@ from contextvars import Context
 from queue import SimpleQueue
 from typing import Any
 
-from pyswarm._io.ioutil import internals
+from pyswarm._io import internals
 from pyswarm.errors import Unimplemented
 
 _Submit = Callable[[Callable[..., object]], "asyncio.Future[Any]"]

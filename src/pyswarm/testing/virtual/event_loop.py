@@ -3,7 +3,7 @@
 The nodes of a swarm need trio, which under asyncio normally gets a thread. Here it runs as a guest
 in the loop's own thread, for as long as a ``LocalSwarm`` runs. The two loops take turns: trio runs
 until all of its tasks wait, and then asyncio runs one round of callbacks. When neither has work,
-the swarm's :class:`~pyswarm._io.ioutil.virtual.virtual_clock.VirtualClock` advances, at most to
+the swarm's :class:`~pyswarm._io.virtual.virtual_clock.VirtualClock` advances, at most to
 asyncio's next timer. Without a swarm, the loop goes straight to that timer.
 """
 
@@ -24,22 +24,18 @@ from queue import Empty
 from typing import Any, NoReturn, Self, TypeVar, TypeVarTuple
 
 from pyswarm._base.exports import exported_by
-from pyswarm._io.ioutil.determinism import (
+from pyswarm._io.internals import RoundBasedLoop, context_of, run_handle
+from pyswarm._io.loops import BackgroundLoop, TrioHost, TrioLoop, current_loop, trio_loop
+from pyswarm._io.virtual.determinism import (
     SOCKET,
     SUBPROCESS,
     deterministic,
     refuse_real_io,
     report_wrong_loop,
 )
-from pyswarm._io.ioutil.internals import RoundBasedLoop, context_of, run_handle
-from pyswarm._io.ioutil.loops import BackgroundLoop, TrioHost, TrioLoop, current_loop, trio_loop
-from pyswarm._io.ioutil.virtual.virtual_clock import START_S, VirtualGuest, spin_step
-from pyswarm._io.ioutil.virtual.virtual_process import current_process
-from pyswarm._io.ioutil.virtual.virtual_threads import (
-    BUSY_MAX_S,
-    WORKING_SHARE,
-    cpu_of_other_threads,
-)
+from pyswarm._io.virtual.virtual_clock import START_S, VirtualGuest, spin_step
+from pyswarm._io.virtual.virtual_process import current_process
+from pyswarm._io.virtual.virtual_threads import BUSY_MAX_S, WORKING_SHARE, cpu_of_other_threads
 from pyswarm.errors import FailedPrecondition, Unimplemented
 from pyswarm.testing.virtual.anyio_support import Workers, is_repeated_cancellation
 

@@ -13,8 +13,8 @@ from pyswarm.model import Identity
 
 if TYPE_CHECKING:
     from pyswarm._core.sim.network import SimulatedNetwork
-    from pyswarm._io.ioutil.virtual.virtual_clock import VirtualClock
-    from pyswarm._io.ioutil.virtual.virtual_process import VirtualProcess
+    from pyswarm._io.virtual.virtual_clock import VirtualClock
+    from pyswarm._io.virtual.virtual_process import VirtualProcess
 
 
 class SwarmNetwork(MemoryNetwork):

@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 from pyswarm import Cluster, Daemon, ResourceExhausted
-from pyswarm._io.ioutil.net.unix_sockets import connect_unix
+from pyswarm._io.net.unix_sockets import connect_unix
 from pyswarm.executors.process.executor import ProcessExecutor
 from support.swarms import WAIT_S, one_node, until
 

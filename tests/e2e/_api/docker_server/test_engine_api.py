@@ -22,7 +22,7 @@ from pyswarm._api import sdk
 from pyswarm._api.docker_server.server import Engine, serve
 from pyswarm._core.docker_api.host_operations import InitSwarm
 from pyswarm._core.docker_api.messages import Response
-from pyswarm._io.ioutil.net.listener import parse_address
+from pyswarm._io.net.listener import parse_address
 from pyswarm.ca import RootCA
 from pyswarm.errors import AlreadyExists, InvalidArgument
 from support.engine_api_server import hosted

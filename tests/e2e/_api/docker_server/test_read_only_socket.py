@@ -17,7 +17,7 @@ from pyswarm._core.docker_api.messages import Streamed
 from pyswarm._core.docker_api.routes import TABLES
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm._io.docker_client.engine import EngineRefusal
-from pyswarm._io.ioutil.net.httpserver import Streaming
+from pyswarm._io.net.httpserver import Streaming
 from support.engine_api_server import hosted
 
 DISGUISED = (

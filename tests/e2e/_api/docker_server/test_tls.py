@@ -25,8 +25,8 @@ from pyswarm._api.docker_server import server
 from pyswarm._core.docker_api.host_operations import InitSwarm, JoinSwarm
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm._io.docker_client.engine import EngineRefusal
-from pyswarm._io.ioutil.net import tls_server as tls
-from pyswarm._io.ioutil.net.listener import parse_address
+from pyswarm._io.net import tls_server as tls
+from pyswarm._io.net.listener import parse_address
 from pyswarm.cli.commands import pyswarm
 from pyswarm.raft import RaftConfig
 from support.docker_cli import HAS_CLI, NEEDS_CLI

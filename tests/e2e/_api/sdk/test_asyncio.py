@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from pyswarm import CallableExecutor, Cluster, Converged, LocalSwarm, blocking
-from pyswarm._io.ioutil.startable import Startable
+from pyswarm._io.loops.startable import Startable
 from pyswarm.errors import FailedPrecondition, NotFound, Unavailable
 from pyswarm.raftnode import MemoryTransport, RaftNode, run_raft
 from pyswarm.storage import FileDirectory, Identity

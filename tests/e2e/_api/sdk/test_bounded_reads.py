@@ -22,6 +22,7 @@ from pyswarm._api.docker_server.server import Engine
 from pyswarm._api.sdk.admin.rescue import Rescue
 from pyswarm._api.sdk.object_requests import ObjectRequests
 from pyswarm._api.sdk.operations import all_targets, remote_methods
+from pyswarm._api.sdk.pacer import Pacer
 from pyswarm._api.sdk.workloads import deployment
 from pyswarm._api.web.lists import TABLES
 from pyswarm._api.web.server import WebServer
@@ -33,7 +34,6 @@ from pyswarm._core.node.queries.whatif import predict
 from pyswarm._core.node.turns import reconcilers
 from pyswarm._core.orchestrator import place
 from pyswarm._core.store import Store, indexes, snapshot, transaction, watch
-from pyswarm._io.ioutil.pacer import Pacer
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, Unimplemented
 from pyswarm.model import replace
 from pyswarm.testing import LocalSwarm

@@ -21,9 +21,9 @@ from pyswarm._core.node.turns import supervisor
 from pyswarm._io.dataplane import hosts_files
 from pyswarm._io.dataplane.dns import places as dns_places, server as dns_server
 from pyswarm._io.dataplane.mesh import loop, tcp_proxy, tunnel, udp_flows, udp_proxy
-from pyswarm._io.ioutil import user_calls
-from pyswarm._io.ioutil.host import open_files
-from pyswarm._io.ioutil.net import listener
+from pyswarm._io.host import open_files
+from pyswarm._io.loops import user_calls
+from pyswarm._io.net import listener
 from pyswarm._runtime import log_broker, log_places, usage
 from pyswarm._runtime.plugins import secret_drivers
 from support.credentials import Report

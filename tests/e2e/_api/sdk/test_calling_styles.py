@@ -18,7 +18,7 @@ import trio.testing
 
 import pyswarm
 from pyswarm import Converged, blocking
-from pyswarm._io.ioutil.calls import Workers
+from pyswarm._io.loops.calls import Workers
 from pyswarm.errors import AlreadyExists, DeadlineExceeded, NotFound, OutOfSequence, Unavailable
 from support.calling_styles import (
     Caller,

@@ -5,9 +5,9 @@ from dataclasses import dataclass
 import pytest
 import trio
 
+from pyswarm._api.sdk.pacer import VERSIONS_MAX
 from pyswarm._base import steps
 from pyswarm._core.store.view import View
-from pyswarm._io.ioutil.pacer import VERSIONS_MAX
 from support.swarms import one_node
 
 pytestmark = pytest.mark.virtual_time
@@ -60,7 +60,7 @@ async def test_paused_reads_beside_writes_share_a_few_versions(read, monkeypatch
         async def pause(self):
             await trio.sleep(1)
 
-        monkeypatch.setattr("pyswarm._io.ioutil.pacer.Pacer.pause", pause)
+        monkeypatch.setattr("pyswarm._api.sdk.pacer.Pacer.pause", pause)
         monkeypatch.setattr(steps, "STEP_OBJECTS", 10)
         monkeypatch.setattr(View, "__enter__", opened)
         monkeypatch.setattr(View, "__exit__", closed)

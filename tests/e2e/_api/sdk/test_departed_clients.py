@@ -8,7 +8,7 @@ import trio
 
 from pyswarm import Grants
 from pyswarm._api.control import server
-from pyswarm._io.ioutil import collector
+from pyswarm._io.host import collector
 from support.replicas import SECRET, connect, running
 from support.swarms import one_node, until
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import pytest
 
 from pyswarm import Grants, LeaseLost, NotFound, SwarmError, Unavailable
-from pyswarm._io.ioutil.calls import Workers
+from pyswarm._io.loops.calls import Workers
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 
 

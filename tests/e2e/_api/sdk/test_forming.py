@@ -16,8 +16,8 @@ import trio
 import pyswarm
 from pyswarm import Cluster, InvalidArgument, MemoryNetwork
 from pyswarm._api.sdk.backends.local import forming
-from pyswarm._io.ioutil.net.channel import Channel
-from pyswarm._io.ioutil.net.shared_secret import unverified_context
+from pyswarm._io.net.channel import Channel
+from pyswarm._io.net.shared_secret import unverified_context
 from pyswarm._runtime.tls.credentials import Credentials
 from pyswarm.ca import RootCA
 from pyswarm.model import Identity, Role

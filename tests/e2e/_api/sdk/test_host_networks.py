@@ -15,7 +15,7 @@ import trio
 import pyswarm
 from pyswarm import Cluster, PeerUnreachable
 from pyswarm._io.dataplane.overlay.task_networks import missing
-from pyswarm._io.ioutil.net.resolver import LookupFailed, Resolver
+from pyswarm._io.net.resolver import LookupFailed, Resolver
 from support.hosts import NEEDS_HOSTS, ip, on, switched
 from support.swarms import WAIT_S, free_ports
 

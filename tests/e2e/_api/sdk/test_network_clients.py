@@ -18,10 +18,10 @@ import pyswarm
 from pyswarm import Cluster, FailedPrecondition, InvalidArgument, PeerUnreachable, WrongSecret
 from pyswarm._api.control import failover
 from pyswarm._api.control.frames import MAGIC, VERSION, Frames
-from pyswarm._io.ioutil.net.addresses import split
-from pyswarm._io.ioutil.net.channel import Channel
-from pyswarm._io.ioutil.net.shared_secret import derive_keys
-from pyswarm._io.ioutil.net.tls_server import TlsStream
+from pyswarm._io.net.addresses import split
+from pyswarm._io.net.channel import Channel
+from pyswarm._io.net.shared_secret import derive_keys
+from pyswarm._io.net.tls_server import TlsStream
 from pyswarm._runtime.tls.credentials import Credentials
 from pyswarm._runtime.tls.endpoint import HANDSHAKES_MAX
 from pyswarm.ca import RootCA

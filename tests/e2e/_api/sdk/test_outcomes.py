@@ -14,7 +14,7 @@ from pyswarm._core.node.base.calls import RequestForwarder
 from pyswarm._core.node.base.messages import ForwardReply, ForwardRequest, JoinReply
 from pyswarm._core.node.turns import held_replies
 from pyswarm._core.store import records
-from pyswarm._io.ioutil import clock
+from pyswarm._io import clock
 from pyswarm.errors import (
     AlreadyExists,
     DeadlineExceeded,

@@ -22,7 +22,7 @@ from prometheus_client import CollectorRegistry
 
 import pyswarm
 from pyswarm import CallableExecutor, MemoryNetwork, ProcessExecutor, errors
-from pyswarm._io.ioutil.observe import Counters
+from pyswarm._io.observe import Counters
 from pyswarm.blocking import Cluster
 from pyswarm.storage import MemoryDirectory
 from support import node_parts

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from pyswarm import CallableExecutor, Cluster, Unavailable, blocking
-from pyswarm._io.ioutil import internals
+from pyswarm._io import internals
 from support.storages import DictStorage
 
 

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from pyswarm._api.web import server
-from pyswarm._io.ioutil.net import httpserver
+from pyswarm._io.net import httpserver
 from pyswarm.testing import LocalSwarm
 from support.browser import browser, needs_chromium, shows
 

@@ -20,7 +20,7 @@ from pyswarm import Cluster, TlsNetwork
 from pyswarm._core.agent import TaskContext
 from pyswarm._core.network import Target
 from pyswarm._io.dataplane.mesh import loop, mesh, relay, tcp_proxy, tunnel, tunnels
-from pyswarm._io.ioutil.host import open_files
+from pyswarm._io.host import open_files
 from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm.executors import CallableExecutor, ProcessExecutor
 from pyswarm.testing.executors import Bench, ShellBehaviours

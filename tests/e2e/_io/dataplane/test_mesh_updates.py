@@ -14,7 +14,7 @@ import trio
 from pyswarm import Cluster, TlsNetwork
 from pyswarm._core.agent import TaskContext
 from pyswarm._core.network.proxy_protocol import proxy_header
-from pyswarm._io.ioutil.observe import Counters
+from pyswarm._io.observe import Counters
 from pyswarm.executors import CallableExecutor
 from pyswarm.storage import MemoryDirectory
 from support.swarms import free_ports, until

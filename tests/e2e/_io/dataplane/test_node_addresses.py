@@ -11,7 +11,7 @@ from pyswarm import Cluster, InvalidArgument, MemoryNetwork, Unavailable
 from pyswarm._core.docker_api.convert.parts import GoStruct
 from pyswarm._core.docker_api.convert.services import port_of
 from pyswarm._core.docker_api.convert.tasks import show_port
-from pyswarm._io.ioutil.net import addresses
+from pyswarm._io.net import addresses
 from pyswarm._runtime import bootstrap, port_check, self_check
 from pyswarm._runtime.tls import joining
 from pyswarm.executors import ProcessExecutor

@@ -14,7 +14,7 @@ import trio
 
 from pyswarm import Cluster, TlsNetwork
 from pyswarm._io.dataplane.overlay import missing
-from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
+from pyswarm._io.host.capabilities import can_make_namespaces
 from pyswarm.executors import Image, ProcessExecutor
 from pyswarm.model import DNSConfig
 from support.swarms import WAIT_S, free_ports

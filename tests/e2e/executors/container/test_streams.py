@@ -12,7 +12,7 @@ import trio
 
 from pyswarm._core.agent import task_context
 from pyswarm._io.docker_client import logs
-from pyswarm._io.ioutil.errorgroups import run_alongside
+from pyswarm._io.failures.errorgroups import run_alongside
 from pyswarm.executors.container import ContainerExecutor
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.testing.executors import Bench, ShellBehaviours

@@ -16,7 +16,7 @@ from typing import Any, cast
 import pytest
 
 from pyswarm._core.agent import task_context
-from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
+from pyswarm._io.host.capabilities import can_make_namespaces
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.process import cgroups
 from pyswarm.executors.process.cgroups import CONTROLLERS, Cgroups

@@ -14,7 +14,7 @@ import trio
 
 from pyswarm._core.agent import TaskFailed, task_context
 from pyswarm._core.agent.executor import TaskFile
-from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
+from pyswarm._io.host.capabilities import can_make_namespaces
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.process.cgroups import Cgroups
 from pyswarm.executors.process.execution import CommandFailed, Execution

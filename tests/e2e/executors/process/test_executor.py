@@ -17,9 +17,9 @@ import pytest
 import trio
 
 from pyswarm._core.agent import Executor, TaskFailed, TaskFile, TaskRejected
-from pyswarm._io.ioutil.host.process_table import is_alive
-from pyswarm._io.ioutil.host.signals import stop_signal
-from pyswarm._io.ioutil.host.temporary import sweep
+from pyswarm._io.host.process_table import is_alive
+from pyswarm._io.host.signals import stop_signal
+from pyswarm._io.host.temporary import sweep
 from pyswarm.executors import Image
 from pyswarm.executors.credentials import User
 from pyswarm.executors.directories import Directories

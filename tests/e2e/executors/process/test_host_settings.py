@@ -15,7 +15,7 @@ import pytest
 
 from pyswarm._core.agent import task_context
 from pyswarm._io.dataplane.dns import ResolvFile
-from pyswarm._io.ioutil.host.temporary import TemporaryDirectory, remove_tree, sweep
+from pyswarm._io.host.temporary import TemporaryDirectory, remove_tree, sweep
 from pyswarm.blocking import Cluster
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.directories import write_file
@@ -31,7 +31,7 @@ HOST_PROGRAM = r"""
 import os, signal, socket, trio
 from pyswarm._core.agent import TaskFile, task_context
 from pyswarm.executors import ProcessExecutor
-from pyswarm._io.ioutil.host.programs import run_program
+from pyswarm._io.host.programs import run_program
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 
 for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT):

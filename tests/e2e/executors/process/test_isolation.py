@@ -16,7 +16,7 @@ import trio
 
 from pyswarm import Cluster, Daemon
 from pyswarm._core.agent import task_context
-from pyswarm._io.ioutil.host.private_paths import hide_from_tasks, is_node_entry
+from pyswarm._io.host.private_paths import hide_from_tasks, is_node_entry
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.process import isolation, landlock
 from pyswarm.model import Mount, Task, TaskSpec

@@ -20,8 +20,8 @@ import trio
 from pyswarm import Cluster, FailedPrecondition, InvalidArgument, ProcessExecutor
 from pyswarm._api.daemon import HostConfig, open_host
 from pyswarm._core.docker_api.host_operations import HostState, InitSwarm
-from pyswarm._io.ioutil.host.private_paths import hide_from_tasks
-from pyswarm._io.ioutil.host.process_table import descendants, is_alive, kill_rest
+from pyswarm._io.host.private_paths import hide_from_tasks
+from pyswarm._io.host.process_table import descendants, is_alive, kill_rest
 from pyswarm._runtime.node_disk import Disk
 from pyswarm.cli.daemon import executor_maker
 from pyswarm.executors import Command, TaskFailed, TaskFile, TaskGone, task_context

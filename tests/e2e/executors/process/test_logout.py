@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
+from pyswarm._io.host.capabilities import can_make_namespaces
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(not can_make_namespaces(), reason="needs root")]
 

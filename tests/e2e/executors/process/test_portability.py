@@ -12,7 +12,7 @@ from textwrap import dedent, indent
 
 import pytest
 
-from pyswarm._io.ioutil.host.process_table import is_alive
+from pyswarm._io.host.process_table import is_alive
 from support.swarms import WAIT_S, free_ports, until
 
 pytestmark = [
@@ -69,7 +69,7 @@ def printed(tmp_path: Path, body: str) -> list[str]:
 def test_the_executor_passes_the_conformance_kit(tmp_path: Path) -> None:
     body = """
     await check_executor(ProcessExecutor, SHELL, checks=(*EXECUTOR_CHECKS, *PROGRAM_CHECKS))
-    print("pyswarm._io.ioutil.host.procfs" in sys.modules)
+    print("pyswarm._io.host.procfs" in sys.modules)
     """
     assert printed(tmp_path, body) == ["False"]
 

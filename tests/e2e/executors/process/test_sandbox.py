@@ -21,7 +21,7 @@ import trio
 
 from pyswarm._core.agent import Exited, Started, TaskFailed, TaskRejected, task_context
 from pyswarm._core.agent.executor import Attachment
-from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
+from pyswarm._io.host.capabilities import can_make_namespaces
 from pyswarm.errors import FailedPrecondition, NotFound
 from pyswarm.executors import Image, ProcessExecutor
 from pyswarm.executors.health import HealthWatch

@@ -17,7 +17,7 @@ import pytest
 import trio
 
 from pyswarm._core.agent import TaskContext, TaskFailed, TaskRejected, task_context
-from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
+from pyswarm._io.host.capabilities import can_make_namespaces
 from pyswarm.executors import ProcessExecutor
 from pyswarm.executors.process import volume_mounts
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec

@@ -10,8 +10,8 @@ import trio.testing
 
 from pyswarm import blocking
 from pyswarm._api.sdk.streams import Stream
-from pyswarm._io.ioutil.loops import LoopThread
-from pyswarm._io.ioutil.loops.read_ahead import UNREAD_MAX
+from pyswarm._io.loops import LoopThread
+from pyswarm._io.loops.read_ahead import UNREAD_MAX
 from pyswarm.testing import LocalSwarm
 from support.object_caches import Flag
 

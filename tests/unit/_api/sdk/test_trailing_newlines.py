@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from pyswarm import Cluster, Daemon, TlsNetwork
 from pyswarm._api.daemon import HostConfig, open_host
 from pyswarm._api.daemon.control import serving
-from pyswarm._io.ioutil.net.listener import parse_address
+from pyswarm._io.net.listener import parse_address
 from pyswarm.ca import JoinToken, RootCA
 from pyswarm.cli.commands import pyswarm
 from pyswarm.model import NetworkSpec, ServiceSpec, service_spec

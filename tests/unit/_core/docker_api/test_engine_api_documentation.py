@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from pyswarm._core.docker_api import gojson, routes, versions
-from pyswarm._io.ioutil.net import httpserver
+from pyswarm._io.net import httpserver
 
 ROOT = Path(__file__).parents[4]
 PAGES = ("docs/reference/docker.md", "docs/reference/daemon.md")

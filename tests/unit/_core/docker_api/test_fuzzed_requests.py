@@ -26,7 +26,7 @@ from pyswarm._core.docker_api import routes
 from pyswarm._core.docker_api.errors import BUG
 from pyswarm._core.docker_api.host_operations import InitSwarm
 from pyswarm._core.docker_api.messages import Response
-from pyswarm._io.ioutil.net.httpserver import HttpServer, Streaming
+from pyswarm._io.net.httpserver import HttpServer, Streaming
 from support.swarms import executor
 
 EXAMPLES = 12

@@ -12,7 +12,7 @@ from pyswarm._core.agent import TaskContext, task_context
 from pyswarm._core.network import DnsClient, Names, NetworksView
 from pyswarm._io.dataplane import hosts_files
 from pyswarm._io.dataplane.hosts_files import HOSTS, OWN_FILES, PARTIAL, HostsFiles
-from pyswarm._io.ioutil.host.temporary import FileLock
+from pyswarm._io.host.temporary import FileLock
 from pyswarm.model import ContainerSpec, Task, TaskSpec
 from pyswarm.model.session import NetworkNews
 from support.network_names import BACK, task

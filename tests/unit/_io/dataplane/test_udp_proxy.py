@@ -14,7 +14,7 @@ from pyswarm._core.network import Forward, Port, Target
 from pyswarm._core.network.proxy_protocol import proxy_header
 from pyswarm._io.dataplane.mesh import udp_flows, udp_proxy
 from pyswarm._io.dataplane.mesh.loop import PollLoop
-from pyswarm._io.ioutil.host import open_files
+from pyswarm._io.host import open_files
 from support.limits import lower
 
 WAIT_S = 30.0

@@ -16,7 +16,7 @@ import trio
 
 from pyswarm import RegistryClient
 from pyswarm._io.docker_client import EngineAddress
-from pyswarm._io.ioutil.net.proxies import proxy_for
+from pyswarm._io.net.proxies import proxy_for
 from pyswarm._io.registry import certificates
 from pyswarm.errors import FailedPrecondition, Unavailable
 from pyswarm.model import ImageReference, Platform

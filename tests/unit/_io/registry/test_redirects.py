@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import trio.testing
 
-from pyswarm._io.ioutil.net.httpclient import exchange
+from pyswarm._io.net.httpclient import exchange
 from pyswarm._io.registry import http
 from pyswarm._io.registry.client import Credentials, RegistryClient, _challenges
 from pyswarm._io.registry.http import RegistryResponse, fetch

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from pyswarm._io.ioutil.net import addresses
-from pyswarm._io.ioutil.net.addresses import HostPort, advertise_address, listen_address
-from pyswarm._io.ioutil.net.interfaces import Interface, interfaces
+from pyswarm._io.net import addresses
+from pyswarm._io.net.addresses import HostPort, advertise_address, listen_address
+from pyswarm._io.net.interfaces import Interface, interfaces
 from pyswarm.errors import InvalidArgument
 
 

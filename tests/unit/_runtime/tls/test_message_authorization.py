@@ -10,8 +10,8 @@ import trio
 
 import pyswarm._api.sdk  # noqa: F401 - registers the messages about logs
 from pyswarm._core.node.members.rights import Rights
-from pyswarm._io.ioutil.net.channel import Channel
-from pyswarm._io.ioutil.net.shared_secret import unverified_context
+from pyswarm._io.net.channel import Channel
+from pyswarm._io.net.shared_secret import unverified_context
 from pyswarm._runtime.tls import connection, endpoint, wire
 from pyswarm._runtime.tls.exchange import Hello
 from pyswarm._runtime.tls.renewer import refusal_logger

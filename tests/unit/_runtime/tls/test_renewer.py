@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import trio
 
-from pyswarm._io.ioutil.clock import SystemClock
+from pyswarm._io.clock import SystemClock
 from pyswarm._runtime.certificate_check import CertificateCheck
 from pyswarm._runtime.tls.exchange import CertificateRequest, CertificateResponse
 from pyswarm._runtime.tls.keyfiles import CertificateRecord

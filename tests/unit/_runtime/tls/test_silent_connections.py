@@ -5,7 +5,7 @@ import trio
 
 from pyswarm._core.node.base import lanes
 from pyswarm._core.node.members import silence
-from pyswarm._io.ioutil.net.addresses import split
+from pyswarm._io.net.addresses import split
 from pyswarm._runtime.tls import connection, endpoint
 from pyswarm.model import Role
 from pyswarm.model.session import SessionRefused

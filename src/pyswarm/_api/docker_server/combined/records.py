@@ -13,7 +13,7 @@ from typing import Any
 import attrs
 import trio
 
-from pyswarm._io.ioutil.thread import in_thread
+from pyswarm._io.loops.thread import in_thread
 from pyswarm.errors import InvalidArgument
 from pyswarm.executors.container.namespaces import HOLDER_NAME
 from pyswarm.storage.errors import disk_errors

@@ -11,8 +11,8 @@ from pyswarm._api.sdk.admin.recovery_plan import Recovery
 from pyswarm._api.sdk.backends.protocols import Backend, NodeBackend, require_node
 from pyswarm._api.sdk.operations import ApiObject, reads, streams, writes
 from pyswarm._api.sdk.streams import Stream
-from pyswarm._io.ioutil.clock import wall_time
-from pyswarm._io.ioutil.thread import run_blocking
+from pyswarm._io.clock import wall_time
+from pyswarm._io.loops.thread import run_blocking
 from pyswarm.model.formats import FORMAT
 
 PARTS_PER_FRAME = 8  # about 2 MiB, so that a large backup does not delay the replica's heartbeats

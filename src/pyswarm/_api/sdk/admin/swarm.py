@@ -28,7 +28,7 @@ from pyswarm._api.sdk.workloads.last_lines import all_with_last_lines, with_last
 from pyswarm._base.arguments import check_type
 from pyswarm._base.env import Rng
 from pyswarm._base.steps import Steps, compute
-from pyswarm._io.ioutil.clock import loop_entropy
+from pyswarm._io.clock import loop_entropy
 from pyswarm.errors import InvalidArgument, OutOfSequence, shown
 from pyswarm.model import Role, Service, Swarm, SwarmSpec, Task
 from pyswarm.model.labels import with_user_labels

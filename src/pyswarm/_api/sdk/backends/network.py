@@ -15,8 +15,8 @@ from pyswarm._api.sdk.admin.rescue import download_backup
 from pyswarm._api.sdk.backends import support
 from pyswarm._api.sdk.backends.protocols import Operation, Target, require
 from pyswarm._api.sdk.backends.remote import RemoteBackend
-from pyswarm._io.ioutil.clock import loop_entropy
-from pyswarm._io.ioutil.host.task_identity import own_credential
+from pyswarm._io.clock import loop_entropy
+from pyswarm._io.host.task_identity import own_credential
 
 LOST = "the connection to the replica was lost"
 

@@ -16,11 +16,11 @@ import trio
 
 from pyswarm._api import sdk
 from pyswarm._api.sdk.backends.protocols import Backend
-from pyswarm._io.ioutil.host.paths import absolute_path, absolute_url
-from pyswarm._io.ioutil.loops import SHUTDOWN_S, is_unattended
-from pyswarm._io.ioutil.platforms import require_unix
-from pyswarm._io.ioutil.startable import Startable
-from pyswarm._io.ioutil.tracing import Untraced
+from pyswarm._api.sdk.tracing import Untraced
+from pyswarm._io.host.paths import absolute_path, absolute_url
+from pyswarm._io.host.platforms import require_unix
+from pyswarm._io.loops import SHUTDOWN_S, is_unattended
+from pyswarm._io.loops.startable import Startable
 from pyswarm.errors import InvalidArgument
 
 if TYPE_CHECKING:
@@ -75,7 +75,7 @@ def connect(
                 hint="pass the swarm's address; a task with grants needs no arguments",
             )
         from pyswarm._api.sdk.backends.network import open_connection
-        from pyswarm._io.ioutil.virtual.virtual_threads import loop_of_virtual_thread
+        from pyswarm._io.virtual.virtual_threads import loop_of_virtual_thread
 
         connection = open_connection(None, write=write is not False)
         return Startable("Cluster", as_cluster(cls, connection), loop_of_virtual_thread())
@@ -132,7 +132,7 @@ async def _connect(
     secret: str | Sequence[str] | None,
 ) -> AsyncIterator[Cluster]:
     """Connect to replicas, to a Docker engine or to a daemon, whichever answers at ``url``."""
-    from pyswarm._io.ioutil.net.addresses import is_swarm_url
+    from pyswarm._io.net.addresses import is_swarm_url
 
     if is_swarm_url(url):
         from pyswarm._api.sdk.backends.network import open_connection

@@ -10,11 +10,11 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Generic, TypeVar
 
+from pyswarm._api.sdk.pacer import Pacer
 from pyswarm._base.steps import Steps, begin
 from pyswarm._core.store import Store
 from pyswarm._core.store.view import View
-from pyswarm._io.ioutil.loops import TrioLoop
-from pyswarm._io.ioutil.pacer import Pacer
+from pyswarm._io.loops import TrioLoop
 
 T = TypeVar("T")
 

@@ -38,13 +38,13 @@ import trio
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.support import Feature, Unsupported
+from pyswarm._api.sdk.pacer import Pacer
+from pyswarm._api.sdk.time_limit import CLEAN_UP_S, TimeLimit
 from pyswarm._base.env import system_entropy
 from pyswarm._base.steps import Steps, compute, finish, select
-from pyswarm._io.ioutil.clock import wall_time
-from pyswarm._io.ioutil.loops import TrioLoop
-from pyswarm._io.ioutil.pacer import Pacer
-from pyswarm._io.ioutil.time_limit import CLEAN_UP_S, TimeLimit
-from pyswarm._io.ioutil.waiter import checked_timeout
+from pyswarm._io.clock import wall_time
+from pyswarm._io.loops import TrioLoop
+from pyswarm._io.loops.waiter import checked_timeout
 from pyswarm.errors import DeadlineExceeded, SwarmError, Unimplemented
 
 if TYPE_CHECKING:

@@ -26,8 +26,8 @@ from pyswarm._api.sdk.handles import Handle, Handles
 from pyswarm._api.sdk.operations import ApiObject, has_state, target_class
 from pyswarm._api.sdk.streams import Stream
 from pyswarm._api.sdk.workloads.mistakes import log_mistakes
-from pyswarm._io.ioutil.fork import check_not_forked
-from pyswarm._io.ioutil.loops import TrioLoop, trio_loop
+from pyswarm._io.host.fork import check_not_forked
+from pyswarm._io.loops import TrioLoop, trio_loop
 from pyswarm.errors import Internal, InvalidArgument, PermissionDenied, SwarmError, Unavailable
 from pyswarm.model import Node
 from pyswarm.model.formats import within

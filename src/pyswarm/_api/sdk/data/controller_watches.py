@@ -23,8 +23,8 @@ from pyswarm._api.sdk.object_requests import ObjectUpdates
 from pyswarm._api.sdk.sync import to_async
 from pyswarm._api.sdk.workloads.services import ServiceHandle
 from pyswarm._base.arguments import check_function
-from pyswarm._io.ioutil.observe import log_event
-from pyswarm._io.ioutil.user_calls import SLOW_S, SupervisedCall
+from pyswarm._io.loops.user_calls import SLOW_S, SupervisedCall
+from pyswarm._io.observe import log_event
 from pyswarm.errors import InvalidArgument, exception_text, shown
 from pyswarm.model import replace
 from pyswarm.model.object_filter import EVERYTHING, ObjectFilter

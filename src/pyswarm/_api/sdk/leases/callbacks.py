@@ -12,11 +12,11 @@ import trio
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.sync import to_blocking
-from pyswarm._io.ioutil.calls import nothing
-from pyswarm._io.ioutil.loops import TrioLoop, trio_loop, user_loop
-from pyswarm._io.ioutil.stop_signal import StopSignal
-from pyswarm._io.ioutil.user_calls import InLoop, SupervisedCall, is_async, resolve
-from pyswarm._io.ioutil.waiter import RepeatingEvent
+from pyswarm._io.loops import TrioLoop, trio_loop, user_loop
+from pyswarm._io.loops.calls import nothing
+from pyswarm._io.loops.stop_signal import StopSignal
+from pyswarm._io.loops.user_calls import InLoop, SupervisedCall, is_async, resolve
+from pyswarm._io.loops.waiter import RepeatingEvent
 from pyswarm.model.work import WHOLE
 
 if TYPE_CHECKING:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from pyswarm._io.ioutil.observe import log_event
-from pyswarm._io.ioutil.startable import StartedBlocks
+from pyswarm._io.loops.startable import StartedBlocks
+from pyswarm._io.observe import log_event
 from pyswarm.errors import FailedPrecondition, LeaseLost, SwarmError
 
 SERVICES_MAX = 16_384

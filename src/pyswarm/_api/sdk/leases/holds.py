@@ -23,11 +23,11 @@ from pyswarm._api.sdk.backends.protocols import Backend, with_timeout
 from pyswarm._api.sdk.deadlines import TRY_TIMEOUT_S, run_shielded
 from pyswarm._api.sdk.leases.locks import RELEASE_TIMEOUT_S, RETRY_MAX_S, RETRY_S, Lease, hold_lock
 from pyswarm._api.sdk.object_requests import ObjectRequests, ObjectUpdates, register_finalizers
+from pyswarm._api.sdk.time_limit import CLEAN_UP_S
 from pyswarm._base.backoff import backoffs
-from pyswarm._io.ioutil.errorgroups import plain_errors, prevailing_error
-from pyswarm._io.ioutil.stop_signal import StopSignal
-from pyswarm._io.ioutil.time_limit import CLEAN_UP_S
-from pyswarm._io.ioutil.waiter import checked_timeout
+from pyswarm._io.failures.errorgroups import plain_errors, prevailing_error
+from pyswarm._io.loops.stop_signal import StopSignal
+from pyswarm._io.loops.waiter import checked_timeout
 from pyswarm.errors import (
     AlreadyExists,
     DeadlineExceeded,

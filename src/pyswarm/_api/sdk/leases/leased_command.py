@@ -19,16 +19,16 @@ from functools import partial
 import trio
 
 from pyswarm._api.sdk.leases.locks import Lease
-from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.calls import nothing
-from pyswarm._io.ioutil.clock import boot_time
-from pyswarm._io.ioutil.errorgroups import run_alongside
-from pyswarm._io.ioutil.host.interpreter import find_interpreter, host_environment
-from pyswarm._io.ioutil.host.open_files import restore_limit
-from pyswarm._io.ioutil.host.programs import source
-from pyswarm._io.ioutil.observe import log_event
-from pyswarm._io.ioutil.platforms import require_unix
-from pyswarm._io.ioutil.thread import in_thread
+from pyswarm._io.clock import boot_time
+from pyswarm._io.failures.errorgroups import run_alongside
+from pyswarm._io.host import fork
+from pyswarm._io.host.interpreter import find_interpreter, host_environment
+from pyswarm._io.host.open_files import restore_limit
+from pyswarm._io.host.platforms import require_unix
+from pyswarm._io.host.programs import source
+from pyswarm._io.loops.calls import nothing
+from pyswarm._io.loops.thread import in_thread
+from pyswarm._io.observe import log_event
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.commands import program_words
 
@@ -245,7 +245,7 @@ class LeasedCommand:
 
     async def _signal_rest(self, session: int, number: int) -> list[int]:
         """Find the processes, keep them in ``_known`` and signal them. Return those that refuse."""
-        from pyswarm._io.ioutil.host import process_table
+        from pyswarm._io.host import process_table
 
         def find() -> list[int]:
             roots = {*self._known, *process_table.task_processes(session, self._mark)}

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend, has_node
-from pyswarm._io.ioutil.net.addresses import split
+from pyswarm._io.net.addresses import split
 from pyswarm.errors import FailedPrecondition, Unavailable
 from pyswarm.model import PortConfig, PublishMode, Replicated, Task, TaskState
 from pyswarm.model.host_ports import published_for

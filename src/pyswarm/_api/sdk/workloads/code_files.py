@@ -38,8 +38,8 @@ from pyswarm._api.sdk.workloads.code_packages import (
     module_roots,
 )
 from pyswarm._api.sdk.workloads.ignore_files import IGNORE_FILE, IgnoreRules
-from pyswarm._io.ioutil.clock import wall_time
-from pyswarm._io.ioutil.host.code_archive import Entry, write_parts
+from pyswarm._io.clock import wall_time
+from pyswarm._io.host.code_archive import Entry, write_parts
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.code import PART_BYTES, part_name, startup_conflict
 from pyswarm.model.limits import CODE_BYTES, MIB

@@ -17,7 +17,7 @@ from types import ModuleType
 from urllib.parse import unquote, urlsplit
 
 from pyswarm._api.sdk.workloads.code_exclusions import looks_secret
-from pyswarm._io.ioutil.host.interpreter import import_path
+from pyswarm._io.host.interpreter import import_path
 
 METADATA_FILES = ("METADATA", "PKG-INFO", "WHEEL", "entry_points.txt", "top_level.txt")
 """The others differ between installations of one release, and ``direct_url.json`` can contain a

@@ -43,8 +43,8 @@ from pyswarm._core.node.handlers.stacks import (
     with_force_count,
 )
 from pyswarm._core.store import Reader
-from pyswarm._io.ioutil.errorgroups import first_error
-from pyswarm._io.ioutil.thread import run_blocking
+from pyswarm._io.failures.errorgroups import first_error
+from pyswarm._io.loops.thread import run_blocking
 from pyswarm._io.registry.dockerconfig import docker_credentials
 from pyswarm._io.registry.resolver import keep_pinned
 from pyswarm.compose import Stack

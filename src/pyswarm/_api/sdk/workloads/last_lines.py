@@ -12,8 +12,8 @@ import trio
 
 from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend, supports
+from pyswarm._api.sdk.time_limit import time_left
 from pyswarm._api.sdk.workloads.convergence import Outcomes
-from pyswarm._io.ioutil.time_limit import time_left
 from pyswarm.errors import DeadlineExceeded, SwarmError
 from pyswarm.model import NodeState, Task, TaskState
 from pyswarm.model.limits import truncated

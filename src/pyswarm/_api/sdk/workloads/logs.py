@@ -22,7 +22,7 @@ from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend
 from pyswarm._api.sdk.streams import Stream
 from pyswarm._base.exports import exported_by
-from pyswarm._io.ioutil.errorgroups import leaves
+from pyswarm._io.failures.errorgroups import leaves
 from pyswarm.errors import (
     FailedPrecondition,
     Internal,

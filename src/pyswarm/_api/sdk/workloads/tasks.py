@@ -20,7 +20,7 @@ from pyswarm._api.sdk.workloads.logs import LogOptions, TaskLine, read_logs
 from pyswarm._api.sdk.workloads.task_commands import TaskCommands
 from pyswarm._base.exports import exported_by
 from pyswarm._base.steps import select
-from pyswarm._io.ioutil.waiter import optional_timeout
+from pyswarm._io.loops.waiter import optional_timeout
 from pyswarm.model import (
     Endpoint,
     GenericResource,

@@ -17,7 +17,7 @@ import trio
 
 from pyswarm._io.dataplane.dns.messages import TCP_BYTES_MAX, is_answer_to
 from pyswarm._io.dataplane.dns.places import FORWARDED, Pool
-from pyswarm._io.ioutil.net.datagrams import enlarge_receive_buffer
+from pyswarm._io.net.datagrams import enlarge_receive_buffer
 
 Connect = Callable[[], Awaitable[socket.socket]]
 

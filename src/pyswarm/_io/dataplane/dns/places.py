@@ -15,7 +15,7 @@ from math import inf
 import attrs
 import trio
 
-from pyswarm._io.ioutil.host import open_files
+from pyswarm._io.host import open_files
 from pyswarm.model.limits import Limit, Observe
 
 FORWARDED = Limit(

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import attrs
 
-from pyswarm._io.ioutil.net.addresses import is_ip
+from pyswarm._io.net.addresses import is_ip
 
 PATH = "/etc/resolv.conf"
 

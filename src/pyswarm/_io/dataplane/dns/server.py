@@ -27,8 +27,8 @@ from pyswarm._io.dataplane.dns.datagrams import UpstreamSockets
 from pyswarm._io.dataplane.dns.forwarder import Forwarder, read_message
 from pyswarm._io.dataplane.dns.messages import TCP_BYTES_MAX, DnsError, DnsQuestion
 from pyswarm._io.dataplane.dns.places import FORWARDED, Places, Pool
-from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.net.datagrams import enlarge_receive_buffer
+from pyswarm._io.host import fork
+from pyswarm._io.net.datagrams import enlarge_receive_buffer
 from pyswarm.model.limits import Limit, Observe
 
 OPEN_QUERIES = Limit(

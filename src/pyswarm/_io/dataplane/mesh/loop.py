@@ -19,9 +19,9 @@ from itertools import count
 from math import inf
 from typing import Any
 
+from pyswarm._io.clock import monotonic
 from pyswarm._io.dataplane.mesh.pipe import Pipe
-from pyswarm._io.ioutil.clock import monotonic
-from pyswarm._io.ioutil.host import open_files
+from pyswarm._io.host import open_files
 from pyswarm.model.limits import MIB, Limit
 
 logger: logging.Logger = logging.getLogger("pyswarm.mesh")

@@ -55,9 +55,9 @@ from pyswarm._io.dataplane.overlay.task_networks import Observe
 from pyswarm._io.dataplane.port_discovery import WILDCARD_ADDRESSES, could_not_bind
 from pyswarm._io.dataplane.rootless import NodeNetworks, host_network_reason
 from pyswarm._io.dataplane.rootless.node_networks import ROUTER_ZONE
-from pyswarm._io.ioutil.net.addresses import is_local_address, source_host, split
-from pyswarm._io.ioutil.net.channel import Channel
-from pyswarm._io.ioutil.platforms import IS_WINDOWS, WINDOWS_HINT
+from pyswarm._io.host.platforms import IS_WINDOWS, WINDOWS_HINT
+from pyswarm._io.net.addresses import is_local_address, source_host, split
+from pyswarm._io.net.channel import Channel
 from pyswarm.errors import SwarmError, TaskRejected, Unavailable
 from pyswarm.model import PortConfig, PublishMode, Task, TaskState
 from pyswarm.model.host_ports import published_for

@@ -20,8 +20,8 @@ from pyswarm._io.dataplane.mesh.loop import PollLoop
 from pyswarm._io.dataplane.mesh.sockets import SocketAddress, open_port
 from pyswarm._io.dataplane.mesh.tunnel import Answered, StreamRequest
 from pyswarm._io.dataplane.mesh.udp_flows import FlowTable
-from pyswarm._io.ioutil.net.addresses import is_local_address
-from pyswarm._io.ioutil.net.channel import Channel
+from pyswarm._io.net.addresses import is_local_address
+from pyswarm._io.net.channel import Channel
 from pyswarm.model.session import is_loopback
 
 AVOID_REFUSED_S, AVOID_UNREACHABLE_S = 1.0, 10.0

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from pyswarm._io.dataplane.mesh.loop import OUT, PollLoop
 from pyswarm._io.dataplane.rootless.node_networks import ROUTER_ZONE
-from pyswarm._io.ioutil import fork
+from pyswarm._io.host import fork
 
 if sys.platform == "linux":
     from fcntl import ioctl

@@ -30,7 +30,7 @@ import msgpack
 from pyswarm._io.dataplane.mesh.loop import IN, OUT, PollLoop
 from pyswarm._io.dataplane.mesh.relay import Bytes, RelayEnd
 from pyswarm._io.dataplane.mesh.sockets import disable_buffering, keep_alive
-from pyswarm._io.ioutil.net.channel import RECORD_BYTES, Channel
+from pyswarm._io.net.channel import RECORD_BYTES, Channel
 from pyswarm.model.limits import MIB, Limit
 
 HEAD = struct.Struct(">II")

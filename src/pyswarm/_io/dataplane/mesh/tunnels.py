@@ -25,8 +25,8 @@ from pyswarm._io.dataplane.mesh.tunnel import (
     TunnelStream,
 )
 from pyswarm._io.dataplane.mesh.udp_flows import TunnelFlow
-from pyswarm._io.ioutil.host import open_files
-from pyswarm._io.ioutil.net.channel import Channel
+from pyswarm._io.host import open_files
+from pyswarm._io.net.channel import Channel
 
 IDLE_TUNNEL_S = 300.0  # how long a tunnel without clients is kept
 

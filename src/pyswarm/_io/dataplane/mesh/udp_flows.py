@@ -21,8 +21,8 @@ from pyswarm._io.dataplane.mesh.loop import IN, SOCKETS_MIN, PollLoop
 from pyswarm._io.dataplane.mesh.relay import SWEEP_S
 from pyswarm._io.dataplane.mesh.sockets import SocketAddress, open_socket
 from pyswarm._io.dataplane.mesh.tunnel import TunnelStream
-from pyswarm._io.ioutil.host import open_files
-from pyswarm._io.ioutil.net.datagrams import enlarge_receive_buffer
+from pyswarm._io.host import open_files
+from pyswarm._io.net.datagrams import enlarge_receive_buffer
 from pyswarm.model.limits import Limit
 
 FLOWS = Limit(

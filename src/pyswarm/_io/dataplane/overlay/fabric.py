@@ -30,7 +30,7 @@ from pyswarm._core.network.overlay import (
 from pyswarm._io.dataplane.overlay import filters, namespaces, tunnels
 from pyswarm._io.dataplane.overlay.flows import forget_flows
 from pyswarm._io.dataplane.overlay.pings import Pings
-from pyswarm._io.ioutil import fork
+from pyswarm._io.host import fork
 
 VXLAN_BYTES = 50, 70
 """The bytes that VXLAN adds to each packet, between hosts with IPv4 and with IPv6."""

@@ -15,7 +15,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from pyswarm._core.network.overlay import LoadBalancingRule
-from pyswarm._io.ioutil.host.programs import run_program
+from pyswarm._io.host.programs import run_program
 
 # The name prefix of the network interface and the nftables table that a node creates on its host.
 NAME = "pyswarm_"

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from pyswarm._io.dataplane.overlay import filters, forwarding, iptables
 from pyswarm._io.dataplane.overlay.filters import NAME
-from pyswarm._io.ioutil.host.host_report import HostReport
+from pyswarm._io.host.host_report import HostReport
 
 _CHAIN = re.compile(r"^\tchain (\S+) \{$(.*?)^\t\}", re.MULTILINE | re.DOTALL)
 _DROPS_ALL = re.compile(r"policy drop;|^\t\t(counter |log .*)*(drop|reject)\b", re.MULTILINE)

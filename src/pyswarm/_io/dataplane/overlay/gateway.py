@@ -31,7 +31,7 @@ from pyswarm._io.dataplane.overlay.gateway_subnet import (
     configured_pools,
     free_subnet,
 )
-from pyswarm._io.ioutil.host.host_report import HostReport
+from pyswarm._io.host.host_report import HostReport
 from pyswarm.ipam import Subnet
 
 BRIDGE, UPLINK = "gateway", "uplink"

@@ -19,7 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyswarm._io.dataplane.overlay.filters import NAME
-from pyswarm._io.ioutil.host.programs import run_program
+from pyswarm._io.host.programs import run_program
 from pyswarm.errors import InvalidArgument
 
 VARIABLE = "PYSWARM_IPTABLES"

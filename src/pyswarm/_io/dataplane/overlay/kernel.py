@@ -19,8 +19,8 @@ from pyswarm._io.dataplane.overlay import namespaces, transparent
 from pyswarm._io.dataplane.overlay.fabric import Fabric, TaskInterface
 from pyswarm._io.dataplane.overlay.gateway import Gateway
 from pyswarm._io.dataplane.overlay.pings import Pings
-from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.host.host_report import HostReport
+from pyswarm._io.host import fork
+from pyswarm._io.host.host_report import HostReport
 
 
 class Connection(NamedTuple):

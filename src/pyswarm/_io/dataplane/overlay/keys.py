@@ -14,7 +14,7 @@ from functools import cache
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from pyswarm._base.env import system_entropy
-from pyswarm._io.ioutil.host import netlink
+from pyswarm._io.host import netlink
 
 GENERIC, FAMILY_CONTROL, GET_FAMILY, FAMILY_NAME = 16, 0x10, 3, 2
 """Constants of Linux's ``netlink.h`` and ``genetlink.h``."""

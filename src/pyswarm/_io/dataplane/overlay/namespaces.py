@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
 
-from pyswarm._io.ioutil import fork
+from pyswarm._io.host import fork
 
 _OWN = "/proc/thread-self/ns/net"
 CLONE_NEWNET = 0x40000000

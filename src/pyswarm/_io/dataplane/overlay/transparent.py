@@ -15,7 +15,7 @@ import socket
 from contextlib import ExitStack
 
 from pyswarm._io.dataplane.overlay import filters, namespaces
-from pyswarm._io.ioutil import fork
+from pyswarm._io.host import fork
 
 MARK = 0x7073  # also the number of the routing table
 LOOPBACK_INDEX = 1

@@ -21,7 +21,7 @@ from pyswarm._io.dataplane.overlay import filters
 from pyswarm._io.dataplane.overlay.task_networks import HOST_NETWORK, KNOWN_WITHIN_S, Observe
 from pyswarm._io.dataplane.rootless.userns import HIDDEN_PORT, UserNamespace, hiding_script, missing
 from pyswarm._io.dataplane.task_names import NAMESPACE_DNS_ADDRESS, open_dns_sockets
-from pyswarm._io.ioutil.host.capabilities import can_make_namespaces
+from pyswarm._io.host.capabilities import can_make_namespaces
 from pyswarm.errors import TaskFailed, TemporaryFailure
 from pyswarm.model import PublishMode, Task
 from pyswarm.model.objects import NetworkAttachment

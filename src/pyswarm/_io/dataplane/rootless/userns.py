@@ -23,11 +23,11 @@ from contextlib import suppress
 from functools import cache
 from threading import Lock
 
-from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.clock import monotonic
-from pyswarm._io.ioutil.host.interpreter import Interpreter, find_interpreter, host_environment
-from pyswarm._io.ioutil.host.open_files import restore_limit
-from pyswarm._io.ioutil.host.programs import run_program, source
+from pyswarm._io.clock import monotonic
+from pyswarm._io.host import fork
+from pyswarm._io.host.interpreter import Interpreter, find_interpreter, host_environment
+from pyswarm._io.host.open_files import restore_limit
+from pyswarm._io.host.programs import run_program, source
 from pyswarm.errors import FailedPrecondition
 from pyswarm.ipam import Subnet
 

@@ -13,7 +13,7 @@ import pyswarm
 from pyswarm import BackupPolicy, Cluster
 from pyswarm._api.sdk.backends.local.restoring import summarize
 from pyswarm._core.backups import layout
-from pyswarm._io.ioutil.net.shared_secret import derive_keys
+from pyswarm._io.net.shared_secret import derive_keys
 from pyswarm.errors import InvalidArgument, WrongSecret
 from pyswarm.model.auth import sealed_auth
 from support.swarms import WAIT_S, executor, until

@@ -19,8 +19,8 @@ from pyswarm import CallableExecutor, Cluster, Health, Unavailable
 from pyswarm._api.sdk.admin import health_queries
 from pyswarm._core.replicas import supervisor
 from pyswarm._core.sim.network import NetworkFaults
-from pyswarm._io.ioutil import internals
-from pyswarm._io.ioutil.net import addresses
+from pyswarm._io import internals
+from pyswarm._io.net import addresses
 from pyswarm._runtime import certificate_check, network_check
 from pyswarm._runtime.certificate_check import CertificateCheck
 from pyswarm._runtime.node_disk import HANG_CHECKS, open_disk

@@ -16,7 +16,7 @@ from functools import partial
 import pytest
 
 from pyswarm import CallableExecutor, Cluster, LeaseLost
-from pyswarm._io.ioutil import internals
+from pyswarm._io import internals
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 
 anyio = pytest.importorskip("anyio")

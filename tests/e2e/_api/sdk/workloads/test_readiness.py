@@ -20,7 +20,7 @@ from pyswarm import (
     blocking,
     service_spec,
 )
-from pyswarm._io.ioutil.host.process_table import listening
+from pyswarm._io.host.process_table import listening
 from pyswarm.executors import CallableExecutor
 from pyswarm.executors.probes import NetworkProbes
 from pyswarm.model import Healthcheck

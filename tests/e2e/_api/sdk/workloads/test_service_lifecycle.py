@@ -16,7 +16,7 @@ import trio.lowlevel
 from pyswarm import ChangeService, Load, blocking, by_cpu
 from pyswarm._api.sdk import Blocked, Converged, Failed
 from pyswarm._core.node.queries.explain import service_note
-from pyswarm._io.ioutil.clock import SystemClock
+from pyswarm._io.clock import SystemClock
 from pyswarm._runtime.plugins.secret_drivers import DriverRequest
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.executors import CallableExecutor, ProcessExecutor

@@ -17,7 +17,7 @@ from pyswarm._base.machine import Reason
 from pyswarm._core.agent import LogLine
 from pyswarm._core.docker_api.messages import Response
 from pyswarm._core.store import Store
-from pyswarm._io.ioutil.net.httpserver import Streaming
+from pyswarm._io.net.httpserver import Streaming
 from pyswarm._runtime.log_broker import LineSink, LogQuery
 from pyswarm.errors import NotFound, SwarmError, Unavailable, Unimplemented
 from pyswarm.model import LogDriver, Node, NodeState, Task, TaskSpec, TaskState

@@ -17,8 +17,8 @@ from typing import Any
 
 import attrs
 
-from pyswarm._io.ioutil.host.interpreter import import_path
-from pyswarm._io.ioutil.recreatable import Recreatable
+from pyswarm._io.host.interpreter import import_path
+from pyswarm._io.host.recreatable import Recreatable
 from pyswarm.errors import InvalidArgument
 
 IMPORTABLE = (

@@ -23,9 +23,9 @@ from pyswarm._api.control.rendezvous import LOCK
 from pyswarm._api.control.shared_options import SharedOptions
 from pyswarm._api.sdk.backends.child.description import NodeLaunch
 from pyswarm._api.sdk.backends.child.methods import OUTPUT
-from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.host.interpreter import Interpreter, host_environment
-from pyswarm._io.ioutil.host.programs import ReapedProcess
+from pyswarm._io.host import fork
+from pyswarm._io.host.interpreter import Interpreter, host_environment
+from pyswarm._io.host.programs import ReapedProcess
 
 MODULE = "pyswarm._api.daemon.child"
 PROGRAM = f"import pyswarm, {MODULE}; {MODULE}.main(pyswarm.Cluster)"

@@ -31,14 +31,14 @@ from pyswarm._api.sdk.backends.child.methods import SOCKET, ProcessMethods, Upda
 from pyswarm._api.sdk.backends.protocols import Operation, Target
 from pyswarm._api.sdk.backends.remote import RemoteBackend
 from pyswarm._base.backoff import backoffs
-from pyswarm._io.ioutil.clock import simulated_clock
-from pyswarm._io.ioutil.errorgroups import run_alongside
-from pyswarm._io.ioutil.host.interpreter import KEYWORD_HINT, checked_python, find_interpreter
-from pyswarm._io.ioutil.host.paths import checked_path, make_directory
-from pyswarm._io.ioutil.host.temporary import TemporaryDirectory
-from pyswarm._io.ioutil.loops import AsyncioLoop, is_unattended, user_loop
-from pyswarm._io.ioutil.observe import SafeObserver, log_event, logger
-from pyswarm._io.ioutil.waiter import checked_timeout
+from pyswarm._io.clock import simulated_clock
+from pyswarm._io.failures.errorgroups import run_alongside
+from pyswarm._io.host.interpreter import KEYWORD_HINT, checked_python, find_interpreter
+from pyswarm._io.host.paths import checked_path, make_directory
+from pyswarm._io.host.temporary import TemporaryDirectory
+from pyswarm._io.loops import AsyncioLoop, is_unattended, user_loop
+from pyswarm._io.loops.waiter import checked_timeout
+from pyswarm._io.observe import SafeObserver, log_event, logger
 from pyswarm.errors import (
     FailedPrecondition,
     InvalidArgument,

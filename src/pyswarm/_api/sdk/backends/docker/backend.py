@@ -57,10 +57,10 @@ from pyswarm._core.node.handlers.services import check_known_to_docker
 from pyswarm._core.node.handlers.stack_record import save_undo_plan
 from pyswarm._core.node.queries.convergence import ConvergenceWatcher
 from pyswarm._core.store import Store
-from pyswarm._io.ioutil.clock import SystemClock
-from pyswarm._io.ioutil.loops import TrioLoop, trio_loop
-from pyswarm._io.ioutil.observe import log_event
-from pyswarm._io.ioutil.outcomes import note_write, uncertain_refusal, with_unknown_outcome
+from pyswarm._io.clock import SystemClock
+from pyswarm._io.failures.outcomes import note_write, uncertain_refusal, with_unknown_outcome
+from pyswarm._io.loops import TrioLoop, trio_loop
+from pyswarm._io.observe import log_event
 from pyswarm._io.registry.resolver import ImageResolver
 from pyswarm._runtime.log_broker import LogSource
 from pyswarm.errors import (

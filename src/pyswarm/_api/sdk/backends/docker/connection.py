@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from pyswarm._api.sdk.backends.protocols import Backend
-from pyswarm._io.ioutil.errorgroups import plain_errors
-from pyswarm._io.ioutil.net.unix_sockets import connect_unix
+from pyswarm._io.failures.errorgroups import plain_errors
+from pyswarm._io.net.unix_sockets import connect_unix
 from pyswarm.model.strings import trimmed
 
 if TYPE_CHECKING:

@@ -22,8 +22,8 @@ from pyswarm._core.docker_api.system import ENGINE
 from pyswarm._core.node.handlers.networks import PREDEFINED
 from pyswarm._io.docker_client.addresses import EngineAddress
 from pyswarm._io.docker_client.engine import EngineClient, EngineRefusal
-from pyswarm._io.ioutil.errorgroups import first_error
-from pyswarm._io.ioutil.outcomes import uncertain_refusal
+from pyswarm._io.failures.errorgroups import first_error
+from pyswarm._io.failures.outcomes import uncertain_refusal
 from pyswarm.errors import InvalidArgument, NotFound, SwarmError, Unavailable
 from pyswarm.model.strings import trimmed
 

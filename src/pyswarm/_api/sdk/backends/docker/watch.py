@@ -16,7 +16,7 @@ import trio
 from pyswarm._base.env import Clock, system_entropy
 from pyswarm._core.docker_api.client import EVERYTHING, Mirror, SwarmPart
 from pyswarm._io.docker_client.engine import EngineClient
-from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.observe import log_event
 from pyswarm.errors import SwarmError, Unavailable
 
 POLL_S = 30.0  # the interval between full reads without watchers: an event may be lost

@@ -38,9 +38,9 @@ from pyswarm._base.machine import Caller
 from pyswarm._core.node.coordination.access import Access, find_access
 from pyswarm._core.node.coordination.credentials import credential_of, find_credential
 from pyswarm._core.node.formation import lacks_leader
-from pyswarm._io.ioutil.errorgroups import contained
-from pyswarm._io.ioutil.net.tls_server import TlsStream
-from pyswarm._io.ioutil.observe import log_event
+from pyswarm._io.failures.errorgroups import contained
+from pyswarm._io.net.tls_server import TlsStream
+from pyswarm._io.observe import log_event
 from pyswarm._runtime.commit_hint import wait_replayed
 from pyswarm._runtime.relay import RelayStream
 from pyswarm._runtime.tls.connection import HANDSHAKE_S, PeerConnection, PeerRefused

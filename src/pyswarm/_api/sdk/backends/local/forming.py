@@ -47,12 +47,12 @@ from pyswarm._core.replicas.startup import (
     only_address,
 )
 from pyswarm._core.replicas.supervisor import Supervisor
-from pyswarm._io.ioutil.clock import SystemClock
-from pyswarm._io.ioutil.errorgroups import plain_errors, run_alongside
-from pyswarm._io.ioutil.net import addresses
-from pyswarm._io.ioutil.net.resolver import PATIENCE_S
-from pyswarm._io.ioutil.thread import in_thread
-from pyswarm._io.ioutil.waiter import checked_timeout
+from pyswarm._io.clock import SystemClock
+from pyswarm._io.failures.errorgroups import plain_errors, run_alongside
+from pyswarm._io.loops.thread import in_thread
+from pyswarm._io.loops.waiter import checked_timeout
+from pyswarm._io.net import addresses
+from pyswarm._io.net.resolver import PATIENCE_S
 from pyswarm._runtime import bootstrap
 from pyswarm._runtime.backups.backup_restore import new_founder
 from pyswarm._runtime.bootstrap import PreparedNode, Settings

@@ -22,9 +22,9 @@ from pyswarm._core.backups.founding import Restored
 from pyswarm._core.backups.policy import BackupPolicy, check_not_mangled
 from pyswarm._core.backups.reader import Reader
 from pyswarm._core.backups.requests import retrying
-from pyswarm._io.ioutil.net.addresses import is_ip, split
-from pyswarm._io.ioutil.observe import log_event
-from pyswarm._io.ioutil.platforms import require_unix
+from pyswarm._io.host.platforms import require_unix
+from pyswarm._io.net.addresses import is_ip, split
+from pyswarm._io.observe import log_event
 from pyswarm._runtime.backups.backup import MANIFEST_FILE, read_manifest
 from pyswarm._runtime.backups.backup_clone import (
     check_other_secret,

@@ -20,12 +20,12 @@ from pyswarm._api.sdk.backends.local.readiness import POLL_S, wait_joined, wait_
 from pyswarm._base.env import system_entropy
 from pyswarm._core.agent import DescriptionChanged
 from pyswarm._core.node import FromExecutor
-from pyswarm._io.ioutil.clock import loop_entropy, simulated_clock, virtual_clock
-from pyswarm._io.ioutil.collector import keep_frozen
-from pyswarm._io.ioutil.errorgroups import plain_errors
-from pyswarm._io.ioutil.loops import trio_loop
-from pyswarm._io.ioutil.startable import Startable
-from pyswarm._io.ioutil.wsgi_servers import check_node_can_run
+from pyswarm._io.clock import loop_entropy, simulated_clock, virtual_clock
+from pyswarm._io.failures.errorgroups import plain_errors
+from pyswarm._io.host.collector import keep_frozen
+from pyswarm._io.host.wsgi_servers import check_node_can_run
+from pyswarm._io.loops import trio_loop
+from pyswarm._io.loops.startable import Startable
 from pyswarm._runtime import callers
 from pyswarm._runtime.backups.backup_stream import BackupStream
 from pyswarm._runtime.bootstrap import (

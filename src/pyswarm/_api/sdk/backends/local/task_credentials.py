@@ -26,10 +26,10 @@ import trio
 
 from pyswarm._api.control.rendezvous import SOCKET
 from pyswarm._core.agent import TaskContext, TaskFile
-from pyswarm._io.ioutil import fork
-from pyswarm._io.ioutil.clock import simulated_clock
-from pyswarm._io.ioutil.host.paths import make_directory
-from pyswarm._io.ioutil.host.task_identity import (
+from pyswarm._io.clock import simulated_clock
+from pyswarm._io.host import fork
+from pyswarm._io.host.paths import make_directory
+from pyswarm._io.host.task_identity import (
     FILE_NAME,
     FILE_PATH,
     SOCKET_TARGET,
@@ -37,10 +37,10 @@ from pyswarm._io.ioutil.host.task_identity import (
     TaskCredential,
     in_process,
 )
-from pyswarm._io.ioutil.host.temporary import TemporaryDirectory, remove_tree, temporary_place
-from pyswarm._io.ioutil.loops import TrioLoop, trio_loop
-from pyswarm._io.ioutil.net.listener import BACKLOG, ConnectionPlaces, SocketStream, accept_all
-from pyswarm._io.ioutil.net.unix_sockets import socket_address
+from pyswarm._io.host.temporary import TemporaryDirectory, remove_tree, temporary_place
+from pyswarm._io.loops import TrioLoop, trio_loop
+from pyswarm._io.net.listener import BACKLOG, ConnectionPlaces, SocketStream, accept_all
+from pyswarm._io.net.unix_sockets import socket_address
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.relay import CHUNK_BYTES, Relay, RelayStream
 from pyswarm.errors import Cancelled, TaskRejected

@@ -20,8 +20,8 @@ import trio
 from pyswarm._base.version import __version__
 from pyswarm._core.orchestrator.task import is_updating
 from pyswarm._core.store import Commit
-from pyswarm._io.ioutil.calls import nothing
-from pyswarm._io.ioutil.loops import Loop
+from pyswarm._io.loops import Loop
+from pyswarm._io.loops.calls import nothing
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import SwarmError
 from pyswarm.model import Service, Task, TaskOrigin, TaskState

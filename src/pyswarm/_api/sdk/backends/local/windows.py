@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pyswarm._api.sdk.backends.protocols import NodeBackend
-from pyswarm._io.ioutil.platforms import require_unix
+from pyswarm._io.host.platforms import require_unix
 from pyswarm.errors import Unimplemented
 from pyswarm.executors.function import FallbackExecutor
 from pyswarm.model import Replicated, ServiceSpec

@@ -1,0 +1,1 @@
+"""Internal: how exceptions and warnings reach the application."""
