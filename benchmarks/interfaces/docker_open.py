@@ -23,7 +23,7 @@ from harness import Row, row
 from pyswarm import Cluster
 from pyswarm._core.docker_api.convert import show_node, show_service, show_task
 from pyswarm.model import Node, NodeDescription, NodeState, Service, Task, TaskState
-from pyswarm.model.build import service_spec
+from pyswarm.model.keywords.build import service_spec
 
 
 def answers(services: int, tasks: int) -> dict[str, bytes]:

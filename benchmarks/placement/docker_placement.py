@@ -39,7 +39,7 @@ from pyswarm._core.node.queries.whatif import predict
 from pyswarm._core.store import Change, Store
 from pyswarm._io.docker_client import EngineAddress, EngineClient
 from pyswarm.model import Replicated, ServiceSpec, Task, TaskState
-from pyswarm.model.build import service_spec
+from pyswarm.model.keywords.build import service_spec
 
 PATIENCE_S = 60.0
 SERVICES = (2, 4)

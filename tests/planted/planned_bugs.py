@@ -12,7 +12,7 @@ from pyswarm._core.orchestrator.rollout import Rollout, SlotPhase
 from pyswarm._core.orchestrator.slot import Slot
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.model import Task, replace
-from pyswarm.model.draining import DRAIN_PACE, GRACEFUL
+from pyswarm.model.settings.draining import DRAIN_PACE, GRACEFUL
 from pyswarm.scheduler.tracking.state import ClusterState
 
 

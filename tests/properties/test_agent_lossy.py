@@ -30,7 +30,7 @@ from pyswarm._core.agent import (
     ToManager,
 )
 from pyswarm.errors import SwarmError
-from pyswarm.model.formats import OLDEST_FORMAT, within
+from pyswarm.model.encoding.formats import OLDEST_FORMAT, within
 from pyswarm.model.objects import Node, NodeDescription, Task, TaskStatus
 from pyswarm.model.session import (
     Assignments,

@@ -12,7 +12,7 @@ from pyswarm.compose import export_stack, load_stack
 from pyswarm.compose.export import comparable_spec
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Service, ServiceSpec
-from pyswarm.model.differences import differences
+from pyswarm.model.rules.differences import differences
 from support.spec_strategies import services
 
 pytestmark = pytest.mark.long

@@ -31,7 +31,7 @@ from pyswarm.model import (
     TaskState,
     VirtualIP,
 )
-from pyswarm.model.formats import introduced
+from pyswarm.model.encoding.formats import introduced
 from pyswarm.model.objects import VXLAN_OPTION, SealingKey
 from pyswarm.model.session import OVERLAY_LABEL, TUNNEL_LABEL, Assignments
 

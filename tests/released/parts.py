@@ -60,7 +60,7 @@ def waiting_for_zone_c(format: int) -> list[model.ServiceSpec]:
     if format >= 6:
         specs.append(spec_of("granted", grants=pyswarm.Grants(locks=["reports/*"]), **zone))
     if format >= 7:
-        code = import_module("pyswarm.model.code")
+        code = import_module("pyswarm.model.settings.code")
         part = ConfigReference("part", code.part_name(b""), f"{code.CODE_ROOT}/0")
         spec = spec_of("code", **zone)
         container = attrs.evolve(spec.task.container, configs=(part,))

@@ -25,7 +25,7 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from pyswarm.model.formats import FORMAT
+from pyswarm.model.encoding.formats import FORMAT
 from released import interfaces
 from released.manual import Manual
 from support.documented import BLOCK, CONTINUED, OWN_TESTS

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from pyswarm import Cluster, FailedPrecondition, SwarmError
-from pyswarm.model.formats import OLDEST_FORMAT
+from pyswarm.model.encoding.formats import OLDEST_FORMAT
 from released.releases import FORMATS, OLDER, package_of
 from released.stored import FORM_SECRET, options
 from support.mixed_versions import RELEASED, Lives, Upgrade, program, raft_member

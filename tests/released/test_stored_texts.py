@@ -1,6 +1,6 @@
 """The texts that serve as state are those that the releases store and compare."""
 
-from pyswarm.model import stored_texts
+from pyswarm.model.rules import stored_texts
 
 RELEASED = {
     "UNHEALTHY": "unhealthy",

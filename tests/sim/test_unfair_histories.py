@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.model.replicas import ReplicaPolicy
+from pyswarm.model.settings.replicas import ReplicaPolicy
 from unfair_histories import (
     InterruptedStart,
     OldDisks,

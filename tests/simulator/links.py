@@ -23,8 +23,8 @@ from pyswarm._core.node.base.lanes import (
     waiting_lanes,
 )
 from pyswarm._core.node.base.messages import ForwardReply, ForwardRequest, RaftPacket
-from pyswarm.model.assignment_parts import estimated_bytes
-from pyswarm.model.limits import size_of
+from pyswarm.model.encoding.assignment_parts import estimated_bytes
+from pyswarm.model.rules.limits import size_of
 from pyswarm.model.session import Assignments, OpenSession, ReportStatus, SessionOpened
 from pyswarm.raft.message import AppendEntries, InstallSnapshot
 

@@ -27,7 +27,7 @@ from pyswarm._core.node.base.history import Position
 from pyswarm._core.node.members.membership import member_context
 from pyswarm._core.store import Store
 from pyswarm.model import ManagerStatus, Node, NodeState, Resource, ResourceSpec, Swarm, replace
-from pyswarm.model.formats import FORMAT
+from pyswarm.model.encoding.formats import FORMAT
 from pyswarm.raft import Configuration, Entry, EntryKind, Member, Snapshot
 from pyswarm.secretstore import Sealer
 

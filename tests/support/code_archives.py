@@ -7,7 +7,7 @@ import io
 import tarfile
 
 from pyswarm.model import ConfigReference
-from pyswarm.model.code import CODE_ROOT, part_name
+from pyswarm.model.settings.code import CODE_ROOT, part_name
 
 
 def archive(*entries: dict[str, object]) -> bytes:

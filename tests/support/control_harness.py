@@ -23,7 +23,7 @@ from pyswarm.model import (
     Swarm,
     SwarmSpec,
 )
-from pyswarm.model.formats import FORMAT, introduced
+from pyswarm.model.encoding.formats import FORMAT, introduced
 from pyswarm.model.objects import RootCAState
 from pyswarm.model.requests import Together
 

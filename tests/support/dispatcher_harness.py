@@ -10,7 +10,7 @@ from pyswarm._core.dispatch import Dispatcher
 from pyswarm._core.dispatch.dispatcher import PERIOD_JITTER
 from pyswarm._core.store import Commit, Store
 from pyswarm.model import Node, NodeState, Swarm
-from pyswarm.model.formats import FORMAT
+from pyswarm.model.encoding.formats import FORMAT
 from pyswarm.model.session import Assignments, ManagerAddress, SessionOpened
 
 WHY = Reason("test")

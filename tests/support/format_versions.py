@@ -7,8 +7,9 @@ from collections.abc import Iterator
 import attrs
 import pytest
 
-from pyswarm.model import NodeDescription, Task, formats, service_spec
-from pyswarm.model.formats import FORMAT
+from pyswarm.model import NodeDescription, Task, service_spec
+from pyswarm.model.encoding import formats
+from pyswarm.model.encoding.formats import FORMAT
 from support import stepped_cluster
 from support.stepped_cluster import SteppedCluster
 

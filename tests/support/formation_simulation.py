@@ -17,7 +17,7 @@ from pyswarm._base.env import Rng
 from pyswarm._core.node.formation import FoundSwarm, Join, NoAnswer, PeerState
 from pyswarm._core.replicas.requests import Ask, Listen, Listing, Resolve
 from pyswarm._core.replicas.startup import Arguments, Startup
-from pyswarm.model.replicas import ReplicaPolicy
+from pyswarm.model.settings.replicas import ReplicaPolicy
 
 MANAGERS = 3
 FAULTY_STEPS = 1500

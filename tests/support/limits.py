@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import pyswarm
-from pyswarm.model.limits import Limit
+from pyswarm.model.rules.limits import Limit
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "limits.md"
 

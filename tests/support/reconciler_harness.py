@@ -19,8 +19,7 @@ from pyswarm._core.node.handlers.control import HANDLERS
 from pyswarm._core.orchestrator.leases import Leases
 from pyswarm._core.orchestrator.order import RECONCILERS
 from pyswarm._core.store import Commit, Store, Transaction
-from pyswarm.model.formats import FORMAT
-from pyswarm.model.label_settings import pause_after
+from pyswarm.model.encoding.formats import FORMAT
 from pyswarm.model.objects import (
     JobStatus,
     Network,
@@ -33,6 +32,7 @@ from pyswarm.model.objects import (
 )
 from pyswarm.model.replace import replace
 from pyswarm.model.requests import ResumeUpdate, ScaleService, ServiceChange
+from pyswarm.model.settings.label_settings import pause_after
 from pyswarm.model.specs import (
     ContainerSpec,
     EndpointSpec,

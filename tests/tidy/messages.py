@@ -28,7 +28,7 @@ def read_messages(module: Module) -> list[int]:
     stored = {
         alias.asname or alias.name
         for node in walk(module.tree)
-        if isinstance(node, ast.ImportFrom) and node.module == "pyswarm.model.stored_texts"
+        if isinstance(node, ast.ImportFrom) and node.module == "pyswarm.model.rules.stored_texts"
         for alias in node.names
     } - NO_MESSAGE
 

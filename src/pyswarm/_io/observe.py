@@ -20,7 +20,7 @@ import trio
 
 from pyswarm._base.exports import exported_by
 from pyswarm._io.failures.tracebacks import callback_traceback
-from pyswarm.model.limits import Observe
+from pyswarm.model.rules.limits import Observe
 from pyswarm.model.strings import printable, printable_document
 
 logger: logging.Logger = logging.getLogger("pyswarm.node")

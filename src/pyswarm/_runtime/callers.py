@@ -13,8 +13,8 @@ import attrs
 
 from pyswarm._base.machine import Caller
 from pyswarm._core.node import NodeMachine
-from pyswarm.model.formats import FORMAT
-from pyswarm.model.limits import truncated
+from pyswarm.model.encoding.formats import FORMAT
+from pyswarm.model.rules.limits import truncated
 
 NAME_CHARACTERS_MAX = 255  # the longest host name; the log stores it with every request
 

@@ -19,7 +19,7 @@ from pyswarm._core.orchestrator.certificates import is_up_to_date
 from pyswarm._core.store import Store
 from pyswarm.ca.certificate import find_path, load_bundle, to_datetime, to_seconds
 from pyswarm.model import Node, NodeState, Swarm
-from pyswarm.model.faults import CERTIFICATE, CERTIFICATE_EXPIRING, ROTATION_STUCK
+from pyswarm.model.settings.faults import CERTIFICATE, CERTIFICATE_EXPIRING, ROTATION_STUCK
 from pyswarm.model.strings import abridged
 from pyswarm.model.trust import uses_cfssl
 

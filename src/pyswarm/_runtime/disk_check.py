@@ -8,7 +8,7 @@ from pyswarm._io.clock import virtual_clock
 from pyswarm._io.host.disk_space import FILLING, FULL, DiskSpace, measure
 from pyswarm._io.loops.thread import run_in_own_thread
 from pyswarm._runtime.node import RunningNode
-from pyswarm.model.faults import DISK_FILLING, DISK_FULL
+from pyswarm.model.settings.faults import DISK_FILLING, DISK_FULL
 
 MEASURE_EVERY_S = 4.0
 RECOVERY_MARGIN = 1.2  # keeps a disk at its limit from being reported anew in every round

@@ -14,7 +14,7 @@ import trio
 from pyswarm._io.clock import virtual_clock
 from pyswarm._io.host.host_report import HostReport
 from pyswarm._runtime.node import RunningNode
-from pyswarm.model.faults import FORWARDING_BLOCKED
+from pyswarm.model.settings.faults import FORWARDING_BLOCKED
 
 REPAIR_EVERY_S = 4.0
 

@@ -22,7 +22,7 @@ import trio
 from pyswarm._io.clock import simulated_clock
 from pyswarm._io.failures.errorgroups import run_alongside
 from pyswarm._io.host import open_files
-from pyswarm.model.limits import Limit, Observe
+from pyswarm.model.rules.limits import Limit, Observe
 
 SUBJECT = "the task's node"
 

@@ -19,9 +19,9 @@ from pyswarm._runtime.location import MOVED_HINT
 from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm.model import NodeState
-from pyswarm.model.faults import LINK, NODE_BEHIND, SUBNET_OVERLAP
-from pyswarm.model.node_addresses import publish_addr_of
-from pyswarm.model.replicas import replica_policy
+from pyswarm.model.settings.faults import LINK, NODE_BEHIND, SUBNET_OVERLAP
+from pyswarm.model.settings.node_addresses import publish_addr_of
+from pyswarm.model.settings.replicas import replica_policy
 
 CHECK_EVERY_S = 5.0
 LIST_EVERY_S = 30.0  # listing the interfaces takes milliseconds on a host with many containers

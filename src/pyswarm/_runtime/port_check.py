@@ -20,9 +20,9 @@ from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import SwarmError, exception_text
 from pyswarm.executors.probes import NetworkProbes
 from pyswarm.model import Healthcheck, PortConfig, PublishMode, Task, TaskState
-from pyswarm.model.faults import PORT
-from pyswarm.model.label_settings import HOST_PROXY_LABEL, PROXY_LABEL
-from pyswarm.model.node_addresses import PORT_LABEL_PREFIX
+from pyswarm.model.settings.faults import PORT
+from pyswarm.model.settings.label_settings import HOST_PROXY_LABEL, PROXY_LABEL
+from pyswarm.model.settings.node_addresses import PORT_LABEL_PREFIX
 
 logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 

@@ -4,7 +4,7 @@ rest of the runtime."""
 from __future__ import annotations
 
 from pyswarm._base.exports import exported_by
-from pyswarm.model.serializable import Serializable
+from pyswarm.model.encoding.serializable import Serializable
 from pyswarm.model.value import value
 
 

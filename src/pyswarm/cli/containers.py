@@ -263,7 +263,7 @@ async def _relay(execution: Execution, command: Command) -> int:
 @CONNECTING
 def inspect(reference: str, show_secrets: bool) -> None:
     """Print the details of a task on this node, as JSON."""
-    from pyswarm.model.env_secrets import remove_secret_variables
+    from pyswarm.model.settings.env_secrets import remove_secret_variables
 
     async def read(client: EngineClient) -> Any:
         return await client.ask("GET", f"/containers/{await _container_id(client, reference)}/json")

@@ -27,7 +27,7 @@ from pyswarm.cli.output import print_inspected, print_result, print_rows
 from pyswarm.cli.status import TASK_OPTIONS, list_tasks
 from pyswarm.errors import InvalidArgument, NotFound
 from pyswarm.model import Node
-from pyswarm.model.formats import version_of
+from pyswarm.model.encoding.formats import version_of
 
 if TYPE_CHECKING:
     from pyswarm.blocking import Cluster, NodeHandle

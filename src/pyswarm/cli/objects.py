@@ -29,9 +29,9 @@ from pyswarm.cli.output import (
 )
 from pyswarm.errors import NotFound, PermissionDenied
 from pyswarm.model.custom_objects.kinds import kind as declare_kind
+from pyswarm.model.custom_objects.object_names import shown_name
+from pyswarm.model.custom_objects.selectors import parse_selector
 from pyswarm.model.labels import checked_label_filter
-from pyswarm.model.object_names import shown_name
-from pyswarm.model.selectors import parse_selector
 from pyswarm.model.strings import quantity
 
 if TYPE_CHECKING:

@@ -332,7 +332,7 @@ def print_tasks(
     """
     from pyswarm._core.orchestrator.diagnosis import failed_before
     from pyswarm._core.orchestrator.event_messages import describe_problem, short_task_name
-    from pyswarm.model.backoff import retry_note
+    from pyswarm.model.rules.backoff import retry_note
 
     def error(task: Task) -> str:
         retry = retry_note(task, now)

@@ -21,7 +21,7 @@ from pyswarm.cli.options import (
 )
 from pyswarm.cli.output import format_time, print_inspected, print_result, print_rows
 from pyswarm.cli.waiting import waiting_for
-from pyswarm.model.serializable import to_json
+from pyswarm.model.encoding.serializable import to_json
 
 
 def _group(kind: str, summary: str) -> click.Group:

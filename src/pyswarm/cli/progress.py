@@ -41,7 +41,7 @@ from pyswarm.cli.screen import bar
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, SwarmError
 from pyswarm.model import Replicated, Service, Task, TaskState
-from pyswarm.model.spec_history import needs_last_good
+from pyswarm.model.rules.spec_history import needs_last_good
 from pyswarm.model.strings import printable
 
 if TYPE_CHECKING:

@@ -28,11 +28,16 @@ from pyswarm.cli.completion import names_of
 from pyswarm.cli.options import counts, pairs
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import ContainerSpec, Healthcheck, ServiceOptions, ServiceSpec, service_spec
-from pyswarm.model.build import KEYWORDS, Duration, Size
-from pyswarm.model.change import LIST_OPTIONS, ListEdits, apply_list_edits, split_list_edits
-from pyswarm.model.label_settings import parse_exit_codes
-from pyswarm.model.parse import expand_mount, parse_duration, parse_healthcheck, short_port
-from pyswarm.model.spec_paths import value_at
+from pyswarm.model.keywords.build import KEYWORDS, Duration, Size
+from pyswarm.model.keywords.change import (
+    LIST_OPTIONS,
+    ListEdits,
+    apply_list_edits,
+    split_list_edits,
+)
+from pyswarm.model.keywords.parse import expand_mount, parse_duration, parse_healthcheck, short_port
+from pyswarm.model.keywords.spec_paths import value_at
+from pyswarm.model.settings.label_settings import parse_exit_codes
 
 RENAMED = {
     "command": "entrypoint",

@@ -167,8 +167,8 @@ def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any]
     """Describe the state of the swarm, as JSON fields and as lines."""
     from pyswarm._core.node.members.upgrade import describe_upgrade
     from pyswarm._core.orchestrator.diagnosis import UNHEALTHY_STATES
-    from pyswarm.model.formats import FORMAT
-    from pyswarm.model.label_settings import AFFECTS_HEALTH
+    from pyswarm.model.encoding.formats import FORMAT
+    from pyswarm.model.settings.label_settings import AFFECTS_HEALTH
 
     leader = next((manager.hostname for manager in node_status.managers if manager.is_leader), None)
     is_stale = leader is None or node_status.is_catching_up

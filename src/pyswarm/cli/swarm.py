@@ -262,7 +262,7 @@ def _duration(ctx: click.Context, param: click.Parameter, value: str | None) -> 
 
 
 def _heartbeat(ctx: click.Context, param: click.Parameter, value: str | None) -> float | None:
-    from pyswarm.model.validate import check_heartbeat_period
+    from pyswarm.model.rules.validate import check_heartbeat_period
 
     period = _duration(ctx, param, value)
     try:

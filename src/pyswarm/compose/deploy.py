@@ -19,8 +19,8 @@ from pyswarm.compose.values import (
     texts,
     whole_number,
 )
-from pyswarm.model.limits import CONSTRAINTS, LABELS, PREFERENCES
 from pyswarm.model.resources import GenericResource
+from pyswarm.model.rules.limits import CONSTRAINTS, LABELS, PREFERENCES
 from pyswarm.model.specs import MODE_WORDS, Preference, RestartPolicy, UpdateConfig
 from pyswarm.model.states import FailureAction, RestartCondition, UpdateOrder
 

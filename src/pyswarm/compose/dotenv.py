@@ -14,7 +14,7 @@ from pyswarm._base.document import Place
 from pyswarm._base.document.reader import decode
 from pyswarm.compose.variables import Dialect, Variables, layered
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.commands import LazyVariables
+from pyswarm.model.keywords.commands import LazyVariables
 
 # The next entry may follow a closing quote on the same line.
 _entry = re.compile(

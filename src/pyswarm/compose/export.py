@@ -22,16 +22,16 @@ from pyswarm.compose.services import PREDEFINED_NETWORKS, ObjectUse
 from pyswarm.compose.stack import IMAGE, NAMESPACE, ExportedStack
 from pyswarm.compose.writer import merged_document
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.code import has_code
-from pyswarm.model.differences import differences
-from pyswarm.model.env_secrets import env_secrets_of
-from pyswarm.model.image_platforms import OWN_PLATFORMS_LABEL
 from pyswarm.model.images import ImageReference
-from pyswarm.model.label_settings import fields_as_labels
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import Config, Network, Node, Service
-from pyswarm.model.references import comparable, reference_parts, with_networks
 from pyswarm.model.resources import NANO
+from pyswarm.model.rules.differences import differences
+from pyswarm.model.settings.code import has_code
+from pyswarm.model.settings.env_secrets import env_secrets_of
+from pyswarm.model.settings.image_platforms import OWN_PLATFORMS_LABEL
+from pyswarm.model.settings.label_settings import fields_as_labels
+from pyswarm.model.settings.references import comparable, reference_parts, with_networks
 from pyswarm.model.specs import (
     MODE_WORDS,
     ConfigSpec,

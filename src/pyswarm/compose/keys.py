@@ -16,7 +16,7 @@ import attrs
 from pyswarm.compose.entry import Entry, Severity
 from pyswarm.compose.variables import Dialect
 from pyswarm.model.labels import FrozenDict
-from pyswarm.model.limits import Limit
+from pyswarm.model.rules.limits import Limit
 
 Merge = Callable[[Any, Any, Dialect], Any]
 

@@ -25,8 +25,8 @@ from pyswarm.compose.stack import External, Kind, Stack
 from pyswarm.compose.variables import CHOOSE_DIALECT, Dialect
 from pyswarm.compose.writer import merged_document
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.references import reference_parts, references
-from pyswarm.model.serializable import Json
+from pyswarm.model.encoding.serializable import Json
+from pyswarm.model.settings.references import reference_parts, references
 from pyswarm.model.specs import ServiceSpec
 from pyswarm.model.strings import abridged
 

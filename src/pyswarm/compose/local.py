@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from pyswarm._base.document.reader import SIZE_MAX
-from pyswarm.model.commands import LazyVariables
+from pyswarm.model.keywords.commands import LazyVariables
 
 
 def read_file(path: str) -> bytes:

@@ -11,14 +11,14 @@ from pyswarm.compose.entry import Entry
 from pyswarm.compose.keys import IgnoredKey, Key, Keys
 from pyswarm.compose.values import name, text
 from pyswarm.compose.variables import Dialect
-from pyswarm.model.limits import PORTS
-from pyswarm.model.parse import (
+from pyswarm.model.keywords.parse import (
     LOOPBACK_ADDRESSES,
     ONLY_LOOPBACK,
     PORT_MAX,
     check_port_count,
     parse_ports,
 )
+from pyswarm.model.rules.limits import PORTS
 from pyswarm.model.specs import PortConfig
 from pyswarm.model.states import Protocol, PublishMode
 

@@ -46,9 +46,9 @@ from pyswarm.compose.values import (
 )
 from pyswarm.compose.variables import Dialect
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.build import service_spec
 from pyswarm.model.images import ImageReference
-from pyswarm.model.limits import FILES, LABELS, MOUNTS, NETWORKS, VARIABLES
+from pyswarm.model.keywords.build import service_spec
+from pyswarm.model.rules.limits import FILES, LABELS, MOUNTS, NETWORKS, VARIABLES
 from pyswarm.model.specs import RestartPolicy, Ulimit
 from pyswarm.model.states import RestartCondition
 

@@ -18,11 +18,11 @@ from pyswarm.compose.resources import SharedResource, undefined_error
 from pyswarm.compose.security import privileges
 from pyswarm.compose.services import DEFAULT_NETWORK, PREDEFINED_NETWORKS, ObjectUse
 from pyswarm.compose.stack import IMAGE, NAMESPACE
-from pyswarm.model.build import KEYWORDS, service_spec
 from pyswarm.model.images import ImageReference
-from pyswarm.model.keyword_rules import environment
-from pyswarm.model.references import reference_parts
+from pyswarm.model.keywords.build import KEYWORDS, service_spec
+from pyswarm.model.keywords.keyword_rules import environment
 from pyswarm.model.resources import Limits, ResourceRequirements, Resources
+from pyswarm.model.settings.references import reference_parts
 from pyswarm.model.specs import (
     LIMITS,
     PLACEMENT,

@@ -1,4 +1,5 @@
-"""Turns a task's secrets into variables, on its node (see :mod:`pyswarm.model.env_secrets`).
+"""Turns a task's secrets into variables, on its node (see
+:mod:`pyswarm.model.settings.env_secrets`).
 
 Values are checked here, because the errors of kernels and container engines may quote them.
 """
@@ -10,7 +11,7 @@ import re
 import attrs
 
 from pyswarm._core.agent import TaskContext, TaskFile, TaskRejected
-from pyswarm.model.env_secrets import NAMES_VARIABLE, env_secrets_of
+from pyswarm.model.settings.env_secrets import NAMES_VARIABLE, env_secrets_of
 
 VARIABLE_BYTES_MAX = 128 * 1024 - 1  # Linux starts no program with a longer ``NAME=value``
 

@@ -25,9 +25,9 @@ from pyswarm.errors import (
     TaskRejected,
     TemporaryFailure,
 )
-from pyswarm.model.faults import EXECUTOR_PLUGIN
 from pyswarm.model.objects import Task
-from pyswarm.model.stored_texts import HUNG_MARK, START_HUNG
+from pyswarm.model.rules.stored_texts import HUNG_MARK, START_HUNG
+from pyswarm.model.settings.faults import EXECUTOR_PLUGIN
 
 PLUGIN = EXECUTOR_PLUGIN
 

@@ -36,10 +36,10 @@ from pyswarm.executors.function import CallableExecutor
 from pyswarm.executors.guard import SHUTDOWN_SLACK_S, ExecutorGuard
 from pyswarm.executors.probes import Address, NetworkProbes, OpenSocket
 from pyswarm.model.objects import Task
-from pyswarm.model.probes import is_probe
+from pyswarm.model.rules.stopping import grace_period_of
+from pyswarm.model.rules.stored_texts import UNHEALTHY_REASON
+from pyswarm.model.settings.probes import is_probe
 from pyswarm.model.specs import Healthcheck, PortConfig
-from pyswarm.model.stopping import grace_period_of
-from pyswarm.model.stored_texts import UNHEALTHY_REASON
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 

@@ -1,4 +1,4 @@
-"""Performs the TCP and HTTP probes of :mod:`pyswarm.model.probes`, for any executor.
+"""Performs the TCP and HTTP probes of :mod:`pyswarm.model.settings.probes`, for any executor.
 
 A task that binds a published port itself must also accept connections at its node's address, since
 ``cluster.address`` sends clients there.

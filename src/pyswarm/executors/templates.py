@@ -12,7 +12,12 @@ from pyswarm._core.agent import FileSource, TaskContext, TaskRejected
 from pyswarm._core.agent.context import parse_environment
 from pyswarm.executors.env_secrets import secret_variables
 from pyswarm.model.objects import NodeDescription
-from pyswarm.model.references import CONFIGS_ROOT, SECRETS_ROOT, reference_parts, target_path
+from pyswarm.model.settings.references import (
+    CONFIGS_ROOT,
+    SECRETS_ROOT,
+    reference_parts,
+    target_path,
+)
 from pyswarm.templating import TemplateError
 from pyswarm.templating.task import expand_payload, task_context, without_source
 

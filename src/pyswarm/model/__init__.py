@@ -33,7 +33,7 @@ from pyswarm.model.objects import (CSINode, Certificate, Config, Endpoint, Exten
 from pyswarm.model.replace import replace
 from pyswarm.model.resources import (GenericResource, Limits, NANO, Platform, ResourceRequirements,
     Resources)
-from pyswarm.model.serializable import Json, Serializable
+from pyswarm.model.encoding.serializable import Json, Serializable
 from pyswarm.model.specs import (AttachmentSpec, BindOptions, CAConfig, ConfigReference,
     ConfigSpec, ContainerSpec, CredentialSpec, DNSConfig, Driver, EndpointSpec, ExtensionSpec,
     ExternalCA, GenericSpec, Global, GlobalJob, Grants, Healthcheck, IPAMConfig, IPAMOptions,
@@ -48,24 +48,24 @@ from pyswarm.model.states import (Availability, EndCause, EndpointMode, FailureA
     SpecVerdict, TaskOrigin, TaskState, UpdateOrder, UpdateState)
 
 if TYPE_CHECKING:
-    from pyswarm.model.build import HandleOf, ServiceOptions, service_spec
-    from pyswarm.model.change import ServiceChanges
-    from pyswarm.model.dictform import from_dict, to_dict
+    from pyswarm.model.keywords.build import HandleOf, ServiceOptions, service_spec
+    from pyswarm.model.keywords.change import ServiceChanges
+    from pyswarm.model.encoding.dictform import from_dict, to_dict
     from pyswarm.model.identity import Identity
     from pyswarm.model.images import ImageReference
-    from pyswarm.model.parse import parse_bytes, parse_duration, parse_ports
-    from pyswarm.model.validate import validate_name, validate_service_spec
+    from pyswarm.model.keywords.parse import parse_bytes, parse_duration, parse_ports
+    from pyswarm.model.rules.validate import validate_name, validate_service_spec
 else:
     __getattr__ = on_first_use(
         __name__,
         {
-            "pyswarm.model.build": "HandleOf ServiceOptions service_spec",
-            "pyswarm.model.change": "ServiceChanges",
-            "pyswarm.model.dictform": "from_dict to_dict",
+            "pyswarm.model.keywords.build": "HandleOf ServiceOptions service_spec",
+            "pyswarm.model.keywords.change": "ServiceChanges",
+            "pyswarm.model.encoding.dictform": "from_dict to_dict",
             "pyswarm.model.identity": "Identity",
             "pyswarm.model.images": "ImageReference",
-            "pyswarm.model.parse": "parse_bytes parse_duration parse_ports",
-            "pyswarm.model.validate": "validate_name validate_service_spec",
+            "pyswarm.model.keywords.parse": "parse_bytes parse_duration parse_ports",
+            "pyswarm.model.rules.validate": "validate_name validate_service_spec",
         },
     )
 

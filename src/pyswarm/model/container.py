@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 from pyswarm._base.seconds import as_seconds, optional_seconds
-from pyswarm.model.commands import CommandLine, command_words, program_words
+from pyswarm.model.keywords.commands import CommandLine, command_words, program_words
 from pyswarm.model.labels import Labels, no_labels
 from pyswarm.model.states import MountType
 from pyswarm.model.value import Spec, unordered

@@ -8,7 +8,7 @@ from typing import Literal
 import attrs
 
 from pyswarm._base.exports import exported_by
-from pyswarm.model.commands import command_words, defined_variables
+from pyswarm.model.keywords.commands import command_words, defined_variables
 from pyswarm.model.specs import Healthcheck
 
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias, TypeVar
 
 from pyswarm._base.arguments import as_tuple
 from pyswarm.errors import InvalidArgument, shown
-from pyswarm.model.selectors import parse_selector
+from pyswarm.model.custom_objects.selectors import parse_selector
 
 K = TypeVar("K")
 V = TypeVar("V")

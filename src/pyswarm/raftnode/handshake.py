@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 
 from pyswarm._io.observe import log_event
 from pyswarm.errors import FailedPrecondition, IncompatiblePeer, InvalidArgument, SwarmError
-from pyswarm.model.formats import unsupported_release
+from pyswarm.model.encoding.formats import unsupported_release
 from pyswarm.raft import DiskLost, MemberID
 
 FRAME_VERSION = 1  # the version of the frames; replicas' messages inside them have their own

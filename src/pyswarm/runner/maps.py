@@ -7,8 +7,8 @@ from inspect import Parameter, Signature
 from typing import TYPE_CHECKING, Any
 
 from pyswarm.model.custom_objects.type_hints import signature_of
-from pyswarm.model.functions import ITEMS_FILE
-from pyswarm.model.references import SECRETS_ROOT
+from pyswarm.model.settings.functions import ITEMS_FILE
+from pyswarm.model.settings.references import SECRETS_ROOT
 from pyswarm.runner.packing import pack, unpack
 from pyswarm.runner.values import Function, pack_by, signatures_of, unpack_by
 

@@ -12,10 +12,10 @@ from types import AsyncGeneratorType, GeneratorType
 from typing import Any
 
 from pyswarm._core.agent.executor import Exited, TaskContext
-from pyswarm.model.functions import RUNNER, SERVE, items_of
-from pyswarm.model.label_settings import RETRY_EXIT_CODES, may_retry
 from pyswarm.model.objects import Task
-from pyswarm.model.results import result_limit
+from pyswarm.model.settings.functions import RUNNER, SERVE, items_of
+from pyswarm.model.settings.label_settings import RETRY_EXIT_CODES, may_retry
+from pyswarm.model.settings.results import result_limit
 from pyswarm.model.states import EndCause
 from pyswarm.runner.calls import describe_error
 from pyswarm.runner.packing import pack

@@ -3,8 +3,8 @@
 :func:`parse_plan` takes plain data or a document from :func:`pyswarm._base.document.read_document`.
 It raises :class:`~pyswarm.errors.InvalidArgument` for unknown fields, wrong units and duplicate
 names, and the message gives the location (``plan.yaml:7: services[0].ports[1]: …``). Services are
-built by :func:`~pyswarm.model.build.service_spec`, so each value means the same as elsewhere. All
-keys but names are optional::
+built by :func:`~pyswarm.model.keywords.build.service_spec`, so each value means the same as
+elsewhere. All keys but names are optional::
 
     {"nodes": [{"name", "id", "labels", "engine_labels", "cpus", "memory", "availability", "state",
                 "role", "os", "arch", "addr", "plugins": ["Volume/NAME"], "generic": {"gpu": 2},
@@ -36,20 +36,20 @@ import attrs
 
 from pyswarm._base.document import Place
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.build import service_spec
-from pyswarm.model.draining import GRACEFUL, drained, is_graceful
-from pyswarm.model.objects import Endpoint, Network, Node, NodeDescription, Plugin, Task
-from pyswarm.model.parse import (
+from pyswarm.model.encoding.serializable import Json, to_json
+from pyswarm.model.keywords.build import service_spec
+from pyswarm.model.keywords.parse import (
     parse_bytes,
     parse_cpus,
     parse_platform,
     parse_ports,
     parse_preference,
 )
-from pyswarm.model.policies import TAINT_PREFIX, taint_name
+from pyswarm.model.objects import Endpoint, Network, Node, NodeDescription, Plugin, Task
 from pyswarm.model.resources import GenericResource, Platform, Resources
-from pyswarm.model.serializable import Json, to_json
-from pyswarm.model.shares import parse_reservation
+from pyswarm.model.settings.draining import GRACEFUL, drained, is_graceful
+from pyswarm.model.settings.policies import TAINT_PREFIX, taint_name
+from pyswarm.model.settings.shares import parse_reservation
 from pyswarm.model.specs import (
     MODE_WORDS,
     Mount,

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable
 from functools import partial
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.policies import parse_policy
-from pyswarm.model.shares import check_shares
+from pyswarm.model.settings.policies import parse_policy
+from pyswarm.model.settings.shares import check_shares
 from pyswarm.model.specs import ServiceSpec
 from pyswarm.scheduler.matching.constraint import Constraint
 from pyswarm.scheduler.matching.filters import Filter, FilterFunction, as_filter

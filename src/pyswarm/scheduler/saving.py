@@ -10,10 +10,10 @@ from typing import Any
 
 import attrs
 
-from pyswarm.model import saved
+from pyswarm.model.encoding import saved
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import Node, Task
-from pyswarm.model.policies import Policy
+from pyswarm.model.settings.policies import Policy
 from pyswarm.scheduler.matching.shape import TUNNELS, PluginNeed
 from pyswarm.scheduler.tracking.state import ClusterState
 

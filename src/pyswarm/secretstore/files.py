@@ -14,7 +14,7 @@ import attrs
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import engine
-from pyswarm.model.references import (
+from pyswarm.model.settings.references import (
     CONFIGS_ROOT,
     SECRETS_ROOT,
     is_file_target,

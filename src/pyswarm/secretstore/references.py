@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Config, Secret
-from pyswarm.model.references import Reference, check_account, check_files, reference_parts
+from pyswarm.model.settings.references import Reference, check_account, check_files, reference_parts
 from pyswarm.model.specs import TaskSpec
 from pyswarm.secretstore.rules import Kind
 

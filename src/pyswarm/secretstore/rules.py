@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from typing import Literal
 
 from pyswarm.errors import AlreadyExists, InvalidArgument
+from pyswarm.model.rules.validate import validate_name
 from pyswarm.model.specs import ConfigSpec, SecretSpec
-from pyswarm.model.validate import validate_name
 
 Kind = Literal["secret", "config"]
 """The two kinds of payload."""

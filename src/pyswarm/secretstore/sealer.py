@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING
 from pyswarm._base.arguments import as_bytes, as_tuple, check_type, require
 from pyswarm._base.env import Entropy, system_entropy
 from pyswarm.errors import InvalidArgument, PayloadDamaged, UnknownSealingKey
-from pyswarm.model import saved
+from pyswarm.model.encoding import saved
 from pyswarm.model.objects import SEALING_KEY_BYTES, Sealed, SealingKey
 
 if TYPE_CHECKING:

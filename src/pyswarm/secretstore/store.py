@@ -27,7 +27,7 @@ from pyswarm._base.env import Entropy, Rng, system_entropy
 from pyswarm._base.ids import new_id
 from pyswarm.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
 from pyswarm.model.objects import Sealed, Secret, Task
-from pyswarm.model.references import check_files
+from pyswarm.model.settings.references import check_files
 from pyswarm.model.specs import SecretReference, SecretSpec
 from pyswarm.secretstore.files import secret_path
 from pyswarm.secretstore.rules import (

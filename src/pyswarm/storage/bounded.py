@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 import msgpack
 
 from pyswarm._base.env import system_entropy
-from pyswarm.model.format_gates import SPLIT_FORMAT
+from pyswarm.model.encoding.format_gates import SPLIT_FORMAT
 from pyswarm.storage.memory import apply_changes
 
 CHANGES_MAX = 128

@@ -38,7 +38,7 @@ from pyswarm.errors import (
     WrongUnlockKey,
     exception_text,
 )
-from pyswarm.model.format_gates import SPLIT_FORMAT
+from pyswarm.model.encoding.format_gates import SPLIT_FORMAT
 from pyswarm.raft.configuration import decode_configuration, encode_configuration
 from pyswarm.raft.entry import Entry, EntryKind, HardState
 from pyswarm.raft.records import MARKED_FORMAT, SALT_BYTES, decode_hard_state, encode_hard_state

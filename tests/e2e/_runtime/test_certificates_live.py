@@ -26,7 +26,7 @@ from pyswarm.errors import (
 )
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import NodeDescription
-from pyswarm.model.formats import introduced
+from pyswarm.model.encoding.formats import introduced
 from support.swarms import WAIT_S, executor, sleeper, until
 
 

@@ -25,7 +25,7 @@ from pyswarm.errors import (
     Unavailable,
 )
 from pyswarm.model import NodeDescription
-from pyswarm.model.formats import introduced
+from pyswarm.model.encoding.formats import introduced
 from support.credentials import limited_to
 from support.pki import CLIENT, Authority, path_length, purposes
 from support.swarms import WAIT_S, executor, until

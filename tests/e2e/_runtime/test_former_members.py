@@ -24,7 +24,7 @@ from pyswarm.ca import RootCA
 from pyswarm.errors import DeadlineExceeded, InvalidArgument, PayloadDamaged, SwarmError
 from pyswarm.executors import ProcessExecutor
 from pyswarm.model import Identity, Role
-from pyswarm.model.auth import sealed_auth
+from pyswarm.model.settings.auth import sealed_auth
 from pyswarm.secretstore import Sealer
 from pyswarm.testing import LocalSwarm
 from support.swarms import WAIT_S, executor, free_ports, until

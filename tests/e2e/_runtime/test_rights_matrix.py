@@ -25,7 +25,7 @@ from pyswarm._runtime.tls.exchange import Hello
 from pyswarm.ca import RootCA, create_csr, create_key
 from pyswarm.errors import PermissionDenied
 from pyswarm.model import Identity, NodeDescription, Role, requests
-from pyswarm.model.formats import introduced
+from pyswarm.model.encoding.formats import introduced
 from pyswarm.model.requests import Request
 from pyswarm.model.session import SessionRefused
 from support.peer_messages import ANYONE, EVERYTHING, INSIDE, MEMBERS

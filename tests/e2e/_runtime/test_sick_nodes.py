@@ -10,8 +10,8 @@ import trio
 from pyswarm import CallableExecutor
 from pyswarm.errors import FailedPrecondition, TaskRejected
 from pyswarm.model import Node, NodeDescription
-from pyswarm.model.faults import fault_labels, subject_labels
-from pyswarm.model.sickness import sickness
+from pyswarm.model.rules.sickness import sickness
+from pyswarm.model.settings.faults import fault_labels, subject_labels
 from pyswarm.testing import LocalSwarm
 
 SICK, READ_ONLY = "node-1", "cannot create the task's files: Read-only file system"

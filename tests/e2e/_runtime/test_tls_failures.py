@@ -28,7 +28,7 @@ from pyswarm.errors import (
     Unavailable,
 )
 from pyswarm.model import NodeDescription, Role
-from pyswarm.model.formats import introduced
+from pyswarm.model.encoding.formats import introduced
 from support.swarms import WAIT_S, executor, until
 
 pytestmark = pytest.mark.long

@@ -19,7 +19,7 @@ from pyswarm._runtime.tls.exchange import CertificateRequest
 from pyswarm.ca import JoinToken, renewal
 from pyswarm.errors import FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.model import NodeDescription, Role
-from pyswarm.model.formats import introduced
+from pyswarm.model.encoding.formats import introduced
 from pyswarm.storage import MemoryDirectory
 from support.swarms import WAIT_S, executor, until
 

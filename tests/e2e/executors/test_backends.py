@@ -38,7 +38,7 @@ from pyswarm.model import (
     ServiceSpec,
     TaskSpec,
 )
-from pyswarm.model.build import service_spec
+from pyswarm.model.keywords.build import service_spec
 from support.backend_table import CASES
 from support.engines import engine
 

@@ -15,9 +15,9 @@ from pyswarm._core.invariants.policies import is_active, takes_tasks, tried_node
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.store import Commit, Reader
 from pyswarm.model import Availability, MountType, NodeState, Task, TaskOrigin, TaskState
-from pyswarm.model.local_volumes import named_local_volumes
-from pyswarm.model.policies import NO_POLICY, Policy, policy_of
-from pyswarm.model.sickness import sickness
+from pyswarm.model.rules.sickness import sickness
+from pyswarm.model.settings.local_volumes import named_local_volumes
+from pyswarm.model.settings.policies import NO_POLICY, Policy, policy_of
 
 AWAITED_S = 600.0  # a reservation waits for a service's slot only while that is younger
 FAILURES_AVOIDED = 5  # a service avoids a node after this many recent failures there

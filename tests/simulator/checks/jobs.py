@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.store import Change, Commit, Reader
 from pyswarm.model import Service, Task, TaskState
-from pyswarm.model.format_gates import RUNS_FORMAT
+from pyswarm.model.encoding.format_gates import RUNS_FORMAT
 
 RETRY_EXIT_CODES = "pyswarm.retry-exit-codes"
 RESULT_LIMIT = "pyswarm.result-limit"

@@ -11,9 +11,9 @@ from math import inf
 from pyswarm._core.invariants.state import Violation, wanted_tasks
 from pyswarm._core.store import Change, Commit, Reader
 from pyswarm.model import Replicated, Service, Task, TaskOrigin, TaskState, UpdateState
-from pyswarm.model.budgets import max_unavailable
-from pyswarm.model.draining import is_draining, is_graceful, is_rate_limited, starts_first
-from pyswarm.model.policies import policy_of
+from pyswarm.model.settings.budgets import max_unavailable
+from pyswarm.model.settings.draining import is_draining, is_graceful, is_rate_limited, starts_first
+from pyswarm.model.settings.policies import policy_of
 from pyswarm.scheduler.matching.node import is_invalid_node
 
 

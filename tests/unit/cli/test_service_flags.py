@@ -12,8 +12,8 @@ from pyswarm.cli.service_flags import changes_of, options_of
 from pyswarm.cli.services import create, run, update
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import BindOptions, Mount, MountType, service_spec
-from pyswarm.model.build import KEYWORDS
-from pyswarm.model.change import LIST_OPTIONS, changed
+from pyswarm.model.keywords.build import KEYWORDS
+from pyswarm.model.keywords.change import LIST_OPTIONS, changed
 
 OWN = (
     "to_previous",

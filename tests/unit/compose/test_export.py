@@ -11,7 +11,7 @@ from pyswarm.cli.output import yaml_of
 from pyswarm.compose import Stack, export_stack, load_stack
 from pyswarm.compose.export import comparable_spec
 from pyswarm.model import Config, Network, Service
-from pyswarm.model.differences import differences
+from pyswarm.model.rules.differences import differences
 from support.stack_cases import CASES, WRONG, load
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from pyswarm.model import stored_texts
-from pyswarm.model.causes import ErrorCause, StatusCause, error_cause, status_cause
+from pyswarm.model.rules import stored_texts
+from pyswarm.model.rules.causes import ErrorCause, StatusCause, error_cause, status_cause
 
 MARKERS = [text for name, text in vars(stored_texts).items() if name.isupper()]
 

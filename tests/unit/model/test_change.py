@@ -21,7 +21,12 @@ from pyswarm.model import (
     Ulimit,
     service_spec,
 )
-from pyswarm.model.change import LIST_OPTIONS, ListEdits, apply_list_edits, split_list_edits
+from pyswarm.model.keywords.change import (
+    LIST_OPTIONS,
+    ListEdits,
+    apply_list_edits,
+    split_list_edits,
+)
 
 SPEC = service_spec(
     "web",

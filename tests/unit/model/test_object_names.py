@@ -2,7 +2,7 @@
 
 from itertools import product
 
-from pyswarm.model.object_names import name_key, stored_name, unescaped
+from pyswarm.model.custom_objects.object_names import name_key, stored_name, unescaped
 
 
 def test_keys_keep_the_identity_order_and_prefixes_of_names():

@@ -9,8 +9,8 @@ import pytest
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import service_spec
-from pyswarm.model.label_settings import check_settings
-from pyswarm.model.schedule import LATE_MAX_S, MISSED_COUNT_MAX, parse_schedule
+from pyswarm.model.settings.label_settings import check_settings
+from pyswarm.model.settings.schedule import LATE_MAX_S, MISSED_COUNT_MAX, parse_schedule
 
 BERLIN = "Europe/Berlin"
 

@@ -4,8 +4,8 @@ import pytest
 
 from pyswarm import InvalidArgument
 from pyswarm.model import Resource, ResourceSpec
+from pyswarm.model.custom_objects.object_filter import ObjectFilter
 from pyswarm.model.labels import label_matcher
-from pyswarm.model.object_filter import ObjectFilter
 
 LABELS = {"team": "shop", "size": "10", "dn": "cn=a,ou=b", "hosts": "a,b"}
 

@@ -6,8 +6,8 @@ import pytest
 
 from pyswarm import ContainerSpec, InvalidArgument, LocalSwarm
 from pyswarm.model import Mount
-from pyswarm.model.differences import differences
-from pyswarm.model.limits import LABELS
+from pyswarm.model.rules.differences import differences
+from pyswarm.model.rules.limits import LABELS
 from support.swarms import executor
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import LogDriver
-from pyswarm.model.build import service_spec
-from pyswarm.model.change import changed
+from pyswarm.model.keywords.build import service_spec
+from pyswarm.model.keywords.change import changed
 
 FULL = service_spec(
     "web",

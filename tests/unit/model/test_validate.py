@@ -42,7 +42,7 @@ from pyswarm.model import (
     validate_name,
     validate_service_spec,
 )
-from pyswarm.model.validate import is_image_reference, validate_swarm_spec
+from pyswarm.model.rules.validate import is_image_reference, validate_swarm_spec
 
 NAME_TEXT = (
     "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character "

@@ -17,10 +17,10 @@ from pyswarm._api.sdk import core
 from pyswarm._api.sdk.backends.protocols import StoreBackend
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Service, ServiceSpec
-from pyswarm.model.formats import needs_newer_release
-from pyswarm.model.label_settings import SCHEDULE
-from pyswarm.model.limits import KEEP_OUTPUT
-from pyswarm.model.spec_paths import with_values
+from pyswarm.model.encoding.formats import needs_newer_release
+from pyswarm.model.keywords.spec_paths import with_values
+from pyswarm.model.rules.limits import KEEP_OUTPUT
+from pyswarm.model.settings.label_settings import SCHEDULE
 
 FORMAT_12 = 12
 

@@ -46,7 +46,7 @@ from pyswarm._api.control.send_window import SendWindow
 from pyswarm._io.host.task_identity import ByteStream as ByteStream
 from pyswarm._io.loops.waiter import Wakeup
 from pyswarm.errors import SwarmError
-from pyswarm.model.limits import Limit
+from pyswarm.model.rules.limits import Limit
 
 MAGIC = "pyswarm-control"
 VERSION = 1

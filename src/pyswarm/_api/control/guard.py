@@ -52,8 +52,8 @@ from pyswarm._core.node.coordination.access import FENCES, Access, is_valid
 from pyswarm._core.store.watch import WATCHES_MAX
 from pyswarm._runtime.request_ids import current_call
 from pyswarm.errors import InvalidArgument, ResourceExhausted
-from pyswarm.model.limits import Limit
 from pyswarm.model.requests import RequestScope
+from pyswarm.model.rules.limits import Limit
 
 T = TypeVar("T", list[Any], dict[Any, Any])
 Run = Callable[[Any, Any, Any], Any]  # calls a method with its arguments and keywords

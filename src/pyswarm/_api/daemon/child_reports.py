@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from pyswarm._api.sdk.backends.child.methods import Report
-from pyswarm.model.limits import truncated
+from pyswarm.model.rules.limits import truncated
 
 REPORTS_MAX = 20_000  # the queue's limit, for a busy application; the oldest reports are dropped
 TEXT_CHARACTERS_MAX = 8_000  # the longest message, traceback or field

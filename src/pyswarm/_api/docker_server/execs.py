@@ -22,7 +22,7 @@ from pyswarm._core.docker_api.operations import RunExec
 from pyswarm.errors import SwarmError, Unimplemented
 from pyswarm.executors.process.execution import CANNOT_RUN
 from pyswarm.model.engine import Command
-from pyswarm.model.limits import Limit, Observe
+from pyswarm.model.rules.limits import Limit, Observe
 
 ID_BYTES = 32
 RUNNING = Limit("commands of `docker exec` that run", 256, "run fewer at a time")

@@ -18,7 +18,7 @@ from pyswarm._core.docker_api.errors import failure
 from pyswarm._core.docker_api.messages import Response
 from pyswarm._core.docker_api.rendering import json_response
 from pyswarm._io.net.httpserver import Respond, Streaming
-from pyswarm.model.env_secrets import remove_secret_variables
+from pyswarm.model.settings.env_secrets import remove_secret_variables
 
 REFUSAL = (
     "this socket is read-only: it serves only lists, inspection and events; use the daemon's other "

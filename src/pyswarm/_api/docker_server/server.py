@@ -72,8 +72,8 @@ from pyswarm.errors import HostRefusal, NotFound, SwarmError, Unavailable
 from pyswarm.executors.api_socket import ApiSockets, offer_sockets
 from pyswarm.model import NodeDescription
 from pyswarm.model.images import ImageReference, ResolvedImage
-from pyswarm.model.limits import Limit, Observe
-from pyswarm.model.references import with_container
+from pyswarm.model.rules.limits import Limit, Observe
+from pyswarm.model.settings.references import with_container
 
 logger: logging.Logger = logging.getLogger("pyswarm.api")
 

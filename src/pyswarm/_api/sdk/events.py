@@ -39,8 +39,8 @@ from pyswarm.model import (
     Volume,
 )
 from pyswarm.model.custom_objects.kinds import RETIRED_VERSION
-from pyswarm.model.object_names import full_name
-from pyswarm.model.serializable import Json, Serializable, to_json
+from pyswarm.model.custom_objects.object_names import full_name
+from pyswarm.model.encoding.serializable import Json, Serializable, to_json
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Commit, Store

@@ -35,7 +35,7 @@ from pyswarm._base.notebook import table
 from pyswarm._base.steps import convert
 from pyswarm.errors import OutOfSequence, SwarmError, shown
 from pyswarm.model import StoreObject
-from pyswarm.model.serializable import Json
+from pyswarm.model.encoding.serializable import Json
 
 T = TypeVar("T", bound="StoreObject | core.DeployedStack")
 V = TypeVar("V")

@@ -1,7 +1,7 @@
 """The typed keywords of the SDK: filters of ``list``, and the fields that methods can change.
 
 Type checkers read them through ``**keywords: Unpack[…]``, and any other keyword is rejected at run
-time. The keywords of services are in :mod:`pyswarm.model.build`.
+time. The keywords of services are in :mod:`pyswarm.model.keywords.build`.
 """
 
 from __future__ import annotations

@@ -23,10 +23,10 @@ from pyswarm._io.loops.thread import run_blocking
 from pyswarm._io.loops.user_calls import call_user
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Mount, MountType, ServiceSpec
-from pyswarm.model.commands import command_words, program_words, text_variables
 from pyswarm.model.images import HOST_IMAGE
-from pyswarm.model.parse import expand_mount, parse_mount
-from pyswarm.model.references import with_container
+from pyswarm.model.keywords.commands import command_words, program_words, text_variables
+from pyswarm.model.keywords.parse import expand_mount, parse_mount
+from pyswarm.model.settings.references import with_container
 
 
 @exported_by("pyswarm")

@@ -34,7 +34,7 @@ from pyswarm._io.clock import SystemClock
 from pyswarm._io.failures.errorgroups import leaves
 from pyswarm.errors import Compacted, SwarmError, Unavailable
 from pyswarm.model import Node, Service, Task
-from pyswarm.model.problems import kind_of
+from pyswarm.model.rules.problems import kind_of
 
 if TYPE_CHECKING:
     from pyswarm import Cluster

@@ -19,7 +19,7 @@ from pyswarm._core.node.coordination.objects import object_name
 from pyswarm._core.node.coordination.work_report import LockRow
 from pyswarm.errors import NotFound, PermissionDenied
 from pyswarm.model import Resource, TaskSpec
-from pyswarm.model.references import reference_parts, references
+from pyswarm.model.settings.references import reference_parts, references
 from pyswarm.model.strings import abridged
 
 if TYPE_CHECKING:

@@ -40,9 +40,9 @@ from pyswarm._io.host.disk_space import FIGURES
 from pyswarm._io.loops import ASK_TIMEOUT_S
 from pyswarm.errors import Cancelled, DeadlineExceeded, Unavailable
 from pyswarm.model import NodeState, Role, TaskState
-from pyswarm.model.label_settings import SCHEDULE
-from pyswarm.model.problems import Finding
 from pyswarm.model.resources import UNIT
+from pyswarm.model.rules.problems import Finding
+from pyswarm.model.settings.label_settings import SCHEDULE
 from pyswarm.scheduler.matching.shape import generic_needs
 from pyswarm.scheduler.matching.units import units_of
 

@@ -34,12 +34,12 @@ from pyswarm.model import (
     TaskState,
     UpdateState,
 )
-from pyswarm.model.budgets import MAX_UNAVAILABLE
-from pyswarm.model.draining import is_draining
-from pyswarm.model.label_settings import affects_health
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.resources import UNIT, GenericResource
-from pyswarm.model.sickness import observed_sickness
+from pyswarm.model.rules.sickness import observed_sickness
+from pyswarm.model.settings.budgets import MAX_UNAVAILABLE
+from pyswarm.model.settings.draining import is_draining
+from pyswarm.model.settings.label_settings import affects_health
 from pyswarm.model.specs import MODE_WORDS
 from pyswarm.scheduler.matching.units import units_of
 

@@ -65,7 +65,7 @@ from pyswarm.errors import (
     Unimplemented,
 )
 from pyswarm.model import NodeState
-from pyswarm.model.limits import Limit, Observe
+from pyswarm.model.rules.limits import Limit, Observe
 
 if TYPE_CHECKING:
     from pyswarm import Cluster

@@ -15,7 +15,7 @@ from pyswarm._core.agent.executor import TaskContext, TaskFile
 from pyswarm.errors import TaskRejected
 from pyswarm.model.objects import Task
 from pyswarm.model.resources import Platform
-from pyswarm.model.shares import show_amount
+from pyswarm.model.settings.shares import show_amount
 
 
 def swarm_environment(task: Task, node_id: str, hostname: str) -> dict[str, str]:

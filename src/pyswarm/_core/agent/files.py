@@ -10,7 +10,9 @@ from __future__ import annotations
 from pyswarm._core.agent.events import FileSource
 from pyswarm.errors import TaskRejected
 from pyswarm.model.objects import Task
-from pyswarm.model.references import (
+from pyswarm.model.replace import replace
+from pyswarm.model.session import Assignments, Dependency, Driven
+from pyswarm.model.settings.references import (
     CONFIGS_ROOT,
     SECRETS_ROOT,
     Reference,
@@ -18,8 +20,6 @@ from pyswarm.model.references import (
     references,
     target_path,
 )
-from pyswarm.model.replace import replace
-from pyswarm.model.session import Assignments, Dependency, Driven
 from pyswarm.model.states import EndCause
 
 

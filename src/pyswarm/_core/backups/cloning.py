@@ -27,11 +27,11 @@ from pyswarm._core.node.snapshots import SnapshotTaker
 from pyswarm._core.orchestrator.retired import version_in
 from pyswarm._core.store import Store
 from pyswarm.model import Predecessors, Resource, RootCAState, Sealed, Swarm, replace
-from pyswarm.model.auth import auth_text, sealed_auth
 from pyswarm.model.custom_objects.kinds import RETIRED_VERSION
+from pyswarm.model.encoding.wire import packed, unpacked
 from pyswarm.model.objects import KINDS
 from pyswarm.model.requests import Together
-from pyswarm.model.wire import packed, unpacked
+from pyswarm.model.settings.auth import auth_text, sealed_auth
 from pyswarm.raft import Configuration, Snapshot
 from pyswarm.secretstore import Sealer
 from pyswarm.secretstore.sealer import digest_key

@@ -38,8 +38,9 @@ import msgpack
 
 from pyswarm._base.env import Entropy
 from pyswarm.errors import DamagedBackup, NewerFormat, WrongSecret
-from pyswarm.model import Swarm, formats
-from pyswarm.model.format_gates import CLOCKS_FORMAT, STATED_FORMAT
+from pyswarm.model import Swarm
+from pyswarm.model.encoding import formats
+from pyswarm.model.encoding.format_gates import CLOCKS_FORMAT, STATED_FORMAT
 from pyswarm.raft import Entry, Snapshot, records
 from pyswarm.raft.configuration import encode_configuration
 from pyswarm.raft.snapshot import SlicePacker

@@ -46,8 +46,8 @@ from pyswarm._core.node.members.membership import manager_addresses
 from pyswarm._core.node.snapshots import LOG_BYTES_MAX
 from pyswarm.errors import FailedPrecondition, Unavailable
 from pyswarm.model import Swarm
-from pyswarm.model.format_gates import CLOCKS_FORMAT, STATED_FORMAT
-from pyswarm.model.replicas import has_stopped
+from pyswarm.model.encoding.format_gates import CLOCKS_FORMAT, STATED_FORMAT
+from pyswarm.model.settings.replicas import has_stopped
 from pyswarm.raft import Entry, EntryKind
 
 BUFFER_BYTES_MAX = 64 * 1024 * 1024

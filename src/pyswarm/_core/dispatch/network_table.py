@@ -19,8 +19,8 @@ from pyswarm._core.dispatch.shared_table import Rows, SharedTable
 from pyswarm._core.dispatch.traffic import traffic_addr
 from pyswarm._core.store import Reader
 from pyswarm.model import Network, Node, NodeState, Service, Task, TaskState
-from pyswarm.model.causes import NodeCause, node_cause
-from pyswarm.model.deferred_updates import in_force
+from pyswarm.model.rules.causes import NodeCause, node_cause
+from pyswarm.model.rules.deferred_updates import in_force
 from pyswarm.model.session import (
     OVERLAY_LABEL,
     TUNNEL_LABEL,

@@ -12,8 +12,8 @@ from collections import deque
 from itertools import islice
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from pyswarm.model.shared_rows import EncodedRows, digest_of
-from pyswarm.model.wire import packed
+from pyswarm.model.encoding.shared_rows import EncodedRows, digest_of
+from pyswarm.model.encoding.wire import packed
 
 U = TypeVar("U")
 

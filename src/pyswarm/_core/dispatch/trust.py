@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from pyswarm._core.store import Reader
-from pyswarm.model.formats import within
+from pyswarm.model.encoding.formats import within
+from pyswarm.model.encoding.trust_changes import as_changes, lists_digest
 from pyswarm.model.session import Trust
-from pyswarm.model.trust_changes import as_changes, lists_digest
 from pyswarm.model.value import CheckedTuple
 
 VERSIONS_MAX = 64  # a node whose lists are older gets them whole

@@ -13,11 +13,11 @@ from pyswarm._core.docker_api.local import Container
 from pyswarm._core.docker_api.rendering import format_time
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import ContainerSpec, Mount, MountType, NetworkAttachment, PortConfig, TaskState
-from pyswarm.model.causes import ErrorCause, error_cause
-from pyswarm.model.host_ports import published_on_host
 from pyswarm.model.images import ImageReference
+from pyswarm.model.rules.causes import ErrorCause, error_cause
+from pyswarm.model.rules.validate import is_ip_address
+from pyswarm.model.settings.host_ports import published_on_host
 from pyswarm.model.strings import quantity
-from pyswarm.model.validate import is_ip_address
 
 Names: TypeAlias = Mapping[str, str]  # the names of networks, by id
 Paths: TypeAlias = Mapping[str, str]  # the directories of this node's volumes, by name

@@ -70,8 +70,8 @@ from pyswarm._core.docker_api.versions import is_legacy_version
 from pyswarm._core.store import Reader
 from pyswarm.errors import InvalidArgument, SwarmError
 from pyswarm.model.engine import Volume
-from pyswarm.model.host_ports import published_on_host
 from pyswarm.model.objects import NO_READING
+from pyswarm.model.settings.host_ports import published_on_host
 
 FILTERS = (
     *("ancestor", "before", "exited", "expose", "health", "id", "is-task", "isolation", "label"),

@@ -26,7 +26,7 @@ from pyswarm.errors import (
     WrongKey as WrongKey,
 )
 from pyswarm.model import SwarmSpec
-from pyswarm.model.serializable import Serializable
+from pyswarm.model.encoding.serializable import Serializable
 
 NO_MANAGER = "This node is not a swarm manager. "
 NEVER_JOINED = (

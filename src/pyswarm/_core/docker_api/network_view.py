@@ -18,7 +18,7 @@ from pyswarm._core.docker_api.messages import ApiVersion
 from pyswarm._core.docker_api.operations import LiveState
 from pyswarm._core.store import Reader
 from pyswarm.model import Network, NetworkSpec, Node, Service, Task, TaskState
-from pyswarm.model.validate import is_ip_address
+from pyswarm.model.rules.validate import is_ip_address
 
 PEER_DIGITS = 12
 LB_INDEX = 256  # the first firewall mark that Docker's load balancer gives a service on a node

@@ -48,12 +48,10 @@ from pyswarm._core.docker_api.tasks import runtime_of
 from pyswarm._core.docker_api.versions import is_legacy_version
 from pyswarm._core.store import Reader
 from pyswarm.errors import AlreadyExists
-from pyswarm.model import NodeState, Service, ServiceSpec, Task, UpdateState, limits
-from pyswarm.model.build import with_options
-from pyswarm.model.deferred_updates import is_paused_for_approval, is_update_deferred
+from pyswarm.model import NodeState, Service, ServiceSpec, Task, UpdateState
+from pyswarm.model.encoding.formats import within
 from pyswarm.model.engine_plugins import PLUGIN_SERVICES_LABEL
-from pyswarm.model.formats import within
-from pyswarm.model.references import with_container, with_networks
+from pyswarm.model.keywords.build import with_options
 from pyswarm.model.requests import (
     CreateService,
     RemoveService,
@@ -61,6 +59,9 @@ from pyswarm.model.requests import (
     RollBackService,
     UpdateService,
 )
+from pyswarm.model.rules import limits
+from pyswarm.model.rules.deferred_updates import is_paused_for_approval, is_update_deferred
+from pyswarm.model.settings.references import with_container, with_networks
 from pyswarm.model.specs import MODE_WORDS, ReplicatedJob, concurrency, total_completions
 
 FILTERS = ("name", "id", "label", "mode", "runtime")

@@ -24,7 +24,7 @@ from pyswarm._core.docker_api.rendering import json_response
 from pyswarm._core.docker_api.swarm_spec import given_settings, spec_from, spec_json
 from pyswarm.errors import AlreadyInSwarm, InvalidArgument
 from pyswarm.model import Swarm, SwarmSpec
-from pyswarm.model.validate import validate_swarm_spec
+from pyswarm.model.rules.validate import validate_swarm_spec
 
 DEFAULT_POOLS = ("10.0.0.0/8",)
 SUBNET_SIZE = 24

@@ -13,7 +13,7 @@ from pyswarm._core.docker_api.convert.parts import omitempty
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.rendering import nanoseconds
 from pyswarm.model import CAConfig, ExternalCA, LogDriver, SwarmSpec
-from pyswarm.model.spec_paths import with_values
+from pyswarm.model.keywords.spec_paths import with_values
 
 PROTOCOLS = ("cfssl",)
 

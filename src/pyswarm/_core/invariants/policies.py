@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.store import Change, Commit, Reader
 from pyswarm.model import Availability, Node, NodeState, Service, Task, TaskState
-from pyswarm.model.causes import preemptor
-from pyswarm.model.policies import policy_of, slot_node, untolerated
-from pyswarm.model.sickness import sickness
+from pyswarm.model.rules.causes import preemptor
+from pyswarm.model.rules.sickness import sickness
+from pyswarm.model.settings.policies import policy_of, slot_node, untolerated
 from pyswarm.scheduler.matching.constraint import Constraint
 from pyswarm.scheduler.ranking.failures import Failures
 

@@ -12,9 +12,9 @@ from pyswarm._core.node import Published
 from pyswarm._core.orchestrator.fit import meets_constraints
 from pyswarm._core.store import Reader
 from pyswarm.model import Task, TaskState
-from pyswarm.model.causes import EXITS, ErrorCause, error_cause
-from pyswarm.model.policies import policy_of, untolerated
-from pyswarm.model.sickness import NEEDS, sickness
+from pyswarm.model.rules.causes import EXITS, ErrorCause, error_cause
+from pyswarm.model.rules.sickness import NEEDS, sickness
+from pyswarm.model.settings.policies import policy_of, untolerated
 from pyswarm.scheduler.matching.neighbours import on_neighbours
 from pyswarm.scheduler.matching.shape import Needs, needs_of
 

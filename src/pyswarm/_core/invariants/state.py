@@ -31,13 +31,13 @@ from pyswarm.model import (
     Task,
     TaskState,
 )
-from pyswarm.model.draining import is_graceful
-from pyswarm.model.policies import policy_of
-from pyswarm.model.references import names_in, with_names
+from pyswarm.model.encoding.serializable import Serializable
 from pyswarm.model.replace import replace
 from pyswarm.model.resources import UNIT
-from pyswarm.model.serializable import Serializable
-from pyswarm.model.sickness import sickness
+from pyswarm.model.rules.sickness import sickness
+from pyswarm.model.settings.draining import is_graceful
+from pyswarm.model.settings.policies import policy_of
+from pyswarm.model.settings.references import names_in, with_names
 from pyswarm.model.states import PublishMode, UpdateState
 
 _COMPLETED = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)

@@ -27,7 +27,7 @@ from pyswarm.model import (
     TaskState,
     UpdateOrder,
 )
-from pyswarm.model.assignment_parts import join_parts
+from pyswarm.model.encoding.assignment_parts import join_parts
 from pyswarm.model.session import Assignments
 
 Key = tuple[str, str]

@@ -20,7 +20,7 @@ from pyswarm.model import (
     UpdateOrder,
     UpdateState,
 )
-from pyswarm.model.budgets import max_unavailable, rollback_config
+from pyswarm.model.settings.budgets import max_unavailable, rollback_config
 
 
 def check_waits(view: Reader) -> Iterator[Violation]:

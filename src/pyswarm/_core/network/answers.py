@@ -18,9 +18,9 @@ from ipaddress import ip_address, ip_network
 import attrs
 
 from pyswarm._core.network.names import REVERSE, NameOwner, Names
-from pyswarm.model.loopback import loopback_of
 from pyswarm.model.objects import Task
 from pyswarm.model.session import NetworkService
+from pyswarm.model.settings.loopback import loopback_of
 
 TASKS = "tasks."  # ``tasks.SERVICE`` resolves to the service's tasks in every endpoint mode
 
@@ -33,7 +33,7 @@ class DnsClient:
     """A DNS client on these ``networks`` (ids); the first network that knows a name answers.
 
     ``on_loopback``: the client shares its host's network, where overlay addresses do not exist, and
-    reaches other tasks at loopback addresses (:mod:`pyswarm.model.loopback`).
+    reaches other tasks at loopback addresses (:mod:`pyswarm.model.settings.loopback`).
     """
 
     networks: tuple[str, ...] = ()

@@ -11,9 +11,9 @@ from collections.abc import Iterable
 from pyswarm._core.network.answers import TASKS, DnsClient, answer
 from pyswarm._core.network.names import REVERSE, NameOwner, Names
 from pyswarm._core.network.topology import ChangeKey, NetworkView
-from pyswarm.model.limits import Limit
-from pyswarm.model.loopback import loopback_of
+from pyswarm.model.rules.limits import Limit
 from pyswarm.model.session import NetworkMember
+from pyswarm.model.settings.loopback import loopback_of
 
 LINES = Limit(
     "lines of the swarm's names in a hosts file", 5000, "the DNS server knows the remaining names"

@@ -1,7 +1,7 @@
 """Decides at which loopback addresses a node's proxy listens, and where it forwards connections.
 
 A task that shares its host's network cannot reach overlay addresses, which do not exist there. Each
-overlay address is therefore mapped to a loopback address (:mod:`pyswarm.model.loopback`),
+overlay address is therefore mapped to a loopback address (:mod:`pyswarm.model.settings.loopback`),
 and the task resolves names to those. Who listens there depends on the owner of the overlay address:
 
 - For a service's virtual IP, the proxy listens on every port that a task of the service uses.
@@ -22,8 +22,8 @@ import attrs
 
 from pyswarm._core.network.forwarding import Forward, Port, Target
 from pyswarm._core.network.topology import ChangeKey, NetworksView, NetworkView
-from pyswarm.model.loopback import loopback_of
 from pyswarm.model.session import WILDCARD, NetworkMember
+from pyswarm.model.settings.loopback import loopback_of
 from pyswarm.model.specs import PortConfig
 from pyswarm.model.states import PublishMode
 

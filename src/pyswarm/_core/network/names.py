@@ -15,8 +15,8 @@ from ipaddress import ip_address
 import attrs
 
 from pyswarm._core.network.topology import ChangeKey, NetworksView, NetworkView
-from pyswarm.model.loopback import loopback_of
 from pyswarm.model.session import NetworkMember, NetworkService
+from pyswarm.model.settings.loopback import loopback_of
 
 REVERSE = (".in-addr.arpa", ".ip6.arpa")
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_address
 
 from pyswarm.model import PortConfig, PublishMode, TaskSpec
-from pyswarm.model.label_settings import HOST_PROXY_LABEL, PROXY_LABEL
+from pyswarm.model.settings.label_settings import HOST_PROXY_LABEL, PROXY_LABEL
 
 SIGNATURE = b"\r\n\r\n\0\r\nQUIT\n"
 _PROXY = 0x21  # version 2, command PROXY

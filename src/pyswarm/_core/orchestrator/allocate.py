@@ -33,7 +33,6 @@ from pyswarm._core.orchestrator.task import endpoint_spec
 from pyswarm._core.store import Change, Changes, Reader, Transaction
 from pyswarm._core.store.indexes import uses_ingress
 from pyswarm.errors import NotFound, SwarmError
-from pyswarm.model.deferred_updates import in_force
 from pyswarm.model.objects import (
     Endpoint,
     Network,
@@ -44,6 +43,7 @@ from pyswarm.model.objects import (
     VirtualIP,
 )
 from pyswarm.model.replace import replace
+from pyswarm.model.rules.deferred_updates import in_force
 from pyswarm.model.session import OVERLAY_LABEL
 from pyswarm.model.specs import NetworkAttachmentConfig, TaskSpec
 from pyswarm.model.states import EndpointMode, TaskState

@@ -20,19 +20,19 @@ from math import inf
 
 from pyswarm._core.orchestrator.fit import meets_constraints
 from pyswarm._core.store import Reader, Transaction
-from pyswarm.model.backoff import (
+from pyswarm.model.encoding.format_gates import ATTEMPTS_FORMAT
+from pyswarm.model.objects import Node, Service, Tally, Task
+from pyswarm.model.replace import replace
+from pyswarm.model.rules.backoff import (
     STEADY_S,
     could_not_start,
     ended_by_itself,
     has_started,
     is_sure_not_to_have_run,
 )
-from pyswarm.model.causes import NodeCause, node_cause
-from pyswarm.model.format_gates import ATTEMPTS_FORMAT
-from pyswarm.model.limits import KEEP_OUTPUT
-from pyswarm.model.objects import Node, Service, Tally, Task
-from pyswarm.model.policies import is_sticky_by_label, policy_of, untolerated
-from pyswarm.model.replace import replace
+from pyswarm.model.rules.causes import NodeCause, node_cause
+from pyswarm.model.rules.limits import KEEP_OUTPUT
+from pyswarm.model.settings.policies import is_sticky_by_label, policy_of, untolerated
 from pyswarm.model.specs import Global, GlobalJob, RestartPolicy
 from pyswarm.model.states import Availability, EndCause, NodeState, RestartCondition, TaskState
 from pyswarm.scheduler.matching.group import queued_at

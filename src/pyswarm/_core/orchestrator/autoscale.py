@@ -16,8 +16,8 @@ import attrs
 
 from pyswarm._base.exports import exported_by
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.limits import REPLICAS
 from pyswarm.model.objects import Service
+from pyswarm.model.rules.limits import REPLICAS
 
 REASON_MAX = 200  # the maximum length of a reason, which is written to the log
 TOLERANCE = 0.1  # a usage that differs from the target by at most this fraction changes nothing

@@ -14,7 +14,7 @@ from heapq import heappop, heappush
 from typing import Any, Generic, TypeVar
 
 from pyswarm._core.store import Reader
-from pyswarm.model.policies import policy_of
+from pyswarm.model.settings.policies import policy_of
 
 K = TypeVar("K", bound=Any)
 

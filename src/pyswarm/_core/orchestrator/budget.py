@@ -1,4 +1,4 @@
-"""Applies disruption budgets (:mod:`pyswarm.model.budgets`) to updates and drains."""
+"""Applies disruption budgets (:mod:`pyswarm.model.settings.budgets`) to updates and drains."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 from pyswarm._core.orchestrator.leaving import is_paced, stays_for_successor
 from pyswarm._core.orchestrator.task import tasks_waiting_for
-from pyswarm.model.budgets import (
+from pyswarm.model.objects import Node, Service, Task
+from pyswarm.model.settings.budgets import (
     MAX_UNAVAILABLE,
     Budget,
     available_slots,
@@ -15,9 +16,8 @@ from pyswarm.model.budgets import (
     rollback_config,
     slot_of,
 )
-from pyswarm.model.draining import is_draining, is_graceful
-from pyswarm.model.objects import Node, Service, Task
-from pyswarm.model.policies import is_gang
+from pyswarm.model.settings.draining import is_draining, is_graceful
+from pyswarm.model.settings.policies import is_gang
 from pyswarm.model.specs import Replicated, UpdateConfig
 from pyswarm.model.states import TaskState, UpdateOrder, UpdateState
 

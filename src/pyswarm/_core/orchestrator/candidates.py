@@ -12,8 +12,8 @@ from pyswarm._core.orchestrator.backlog import Backlog
 from pyswarm._core.orchestrator.budget import BudgetTracker
 from pyswarm._core.orchestrator.rollout import Key
 from pyswarm._core.store import Reader
-from pyswarm.model.budgets import Budget
 from pyswarm.model.objects import Service
+from pyswarm.model.settings.budgets import Budget
 
 
 class Candidates:

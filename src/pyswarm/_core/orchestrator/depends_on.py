@@ -17,10 +17,10 @@ from pyswarm._core.orchestrator.conditions import is_cancelled, is_job, is_pinne
 from pyswarm._core.orchestrator.job_state import read_run_status
 from pyswarm._core.orchestrator.task import Outdated, is_live, is_wanted
 from pyswarm._core.store import Reader
-from pyswarm.model.format_gates import JOB_CONDITIONS_FORMAT
-from pyswarm.model.label_settings import SCHEDULE
+from pyswarm.model.encoding.format_gates import JOB_CONDITIONS_FORMAT
 from pyswarm.model.objects import Service, Task
 from pyswarm.model.replace import replace
+from pyswarm.model.settings.label_settings import SCHEDULE
 from pyswarm.model.specs import Replicated
 from pyswarm.model.states import TaskState
 

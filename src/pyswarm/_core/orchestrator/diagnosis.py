@@ -42,14 +42,14 @@ from pyswarm.model import (
     Task,
     TaskState,
 )
-from pyswarm.model.backoff import (
+from pyswarm.model.rules.backoff import (
     FAILURE_WINDOW_MIN_S,
     STEADY_S,
     crash_counts_until,
     ended_by_itself,
     exited_early,
 )
-from pyswarm.model.causes import (
+from pyswarm.model.rules.causes import (
     NodeCause,
     StatusCause,
     node_cause,
@@ -57,12 +57,12 @@ from pyswarm.model.causes import (
     waits_for_gang,
     waits_for_sticky_node,
 )
-from pyswarm.model.faults import OUTAGE_CODE, reported_faults
-from pyswarm.model.policies import policy_of, untolerated
-from pyswarm.model.pulls import awaits_image
-from pyswarm.model.replicas import has_stopped, replica_policy
-from pyswarm.model.sickness import observed_sickness
-from pyswarm.model.spec_history import needs_last_good
+from pyswarm.model.rules.sickness import observed_sickness
+from pyswarm.model.rules.spec_history import needs_last_good
+from pyswarm.model.settings.faults import OUTAGE_CODE, reported_faults
+from pyswarm.model.settings.policies import policy_of, untolerated
+from pyswarm.model.settings.pulls import awaits_image
+from pyswarm.model.settings.replicas import has_stopped, replica_policy
 from pyswarm.model.states import TaskOrigin
 from pyswarm.model.strings import abridged
 

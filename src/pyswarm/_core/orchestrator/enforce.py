@@ -18,11 +18,11 @@ from pyswarm._core.orchestrator.fit import is_allowed_on
 from pyswarm._core.orchestrator.leaving import must_leave
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Change, Changes, Reader, Transaction
-from pyswarm.model.budgets import MAX_UNAVAILABLE
 from pyswarm.model.objects import Node, NodeDescription, Service, Task
 from pyswarm.model.replace import replace
+from pyswarm.model.rules.stored_texts import NODE_UNFIT
+from pyswarm.model.settings.budgets import MAX_UNAVAILABLE
 from pyswarm.model.states import Availability, TaskState
-from pyswarm.model.stored_texts import NODE_UNFIT
 from pyswarm.scheduler.matching.units import units_of
 
 MESSAGE = "task rejected by constraint enforcer"

@@ -15,9 +15,9 @@ from pyswarm._base.machine import Reason
 from pyswarm._core.orchestrator.conditions import is_cancelled
 from pyswarm._core.orchestrator.reasons import CODES, plain_sentence, sentence
 from pyswarm.model import Node, Replicated, Service, Task, TaskState
-from pyswarm.model.backoff import exited_early, retry_note
-from pyswarm.model.causes import ErrorCause, error_cause, exit_cause, split_exit, split_note
-from pyswarm.model.probes import has_health_check
+from pyswarm.model.rules.backoff import exited_early, retry_note
+from pyswarm.model.rules.causes import ErrorCause, error_cause, exit_cause, split_exit, split_note
+from pyswarm.model.settings.probes import has_health_check
 from pyswarm.model.states import Availability, Role
 from pyswarm.model.strings import quantity
 

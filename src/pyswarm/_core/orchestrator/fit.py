@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pyswarm._core.store import Reader
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.objects import Node, Service, Task
-from pyswarm.model.policies import policy_of, untolerated
+from pyswarm.model.settings.policies import policy_of, untolerated
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler.matching.constraint import parse_all
 from pyswarm.scheduler.matching.neighbours import ConstrainedService, on_neighbours

@@ -23,10 +23,10 @@ from pyswarm._core.orchestrator.task import (
     missing_file,
 )
 from pyswarm._core.store import Reader, Transaction
-from pyswarm.model.backoff import ended_by_itself
 from pyswarm.model.objects import Service, Task
-from pyswarm.model.policies import policy_of
 from pyswarm.model.replace import replace
+from pyswarm.model.rules.backoff import ended_by_itself
+from pyswarm.model.settings.policies import policy_of
 from pyswarm.model.states import TaskOrigin, TaskState
 
 INCOMPLETE = "a member of its gang was lost, and is not replaced"

@@ -47,10 +47,10 @@ from pyswarm._core.orchestrator.task import (
 )
 from pyswarm._core.orchestrator.update_state import Event, advance
 from pyswarm._core.store import Change, Changes, Reader, Transaction
-from pyswarm.model.budgets import MAX_UNAVAILABLE
-from pyswarm.model.deferred_updates import in_force
-from pyswarm.model.draining import is_graceful
 from pyswarm.model.objects import Node, Service, Task
+from pyswarm.model.rules.deferred_updates import in_force
+from pyswarm.model.settings.budgets import MAX_UNAVAILABLE
+from pyswarm.model.settings.draining import is_graceful
 from pyswarm.model.states import Availability, TaskOrigin, TaskState
 from pyswarm.scheduler.matching.neighbours import on_neighbours
 

@@ -26,11 +26,11 @@ from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import InvalidArgument
 from pyswarm.ipam import DEFAULT_POOLS, DEFAULT_SUBNET_SIZE, AddressPool, Journal, Subnet, VxlanIds
 from pyswarm.ipam.pool import LARGE_PREFIX
-from pyswarm.model.format_gates import LARGE_SUBNETS_FORMAT
+from pyswarm.model.encoding.format_gates import LARGE_SUBNETS_FORMAT
 from pyswarm.model.labels import NAMESPACE
-from pyswarm.model.loopback import loopback_of
-from pyswarm.model.node_addresses import sites_of
 from pyswarm.model.objects import VXLAN_OPTION, Network, Swarm
+from pyswarm.model.settings.loopback import loopback_of
+from pyswarm.model.settings.node_addresses import sites_of
 from pyswarm.model.specs import IPAMConfig, NetworkSpec, ServiceSpec
 
 

@@ -65,12 +65,12 @@ from pyswarm._core.orchestrator.task import (
     successor_origin,
 )
 from pyswarm._core.store import Change, Changes, Reader, Transaction
-from pyswarm.model.backoff import ended_by_itself
-from pyswarm.model.budgets import MAX_UNAVAILABLE, Budget, available_slots
-from pyswarm.model.draining import DRAIN_PACE, FORCED, is_draining, is_graceful
 from pyswarm.model.objects import Node, Service, Task
-from pyswarm.model.policies import policy_of, untolerated
 from pyswarm.model.replace import replace
+from pyswarm.model.rules.backoff import ended_by_itself
+from pyswarm.model.settings.budgets import MAX_UNAVAILABLE, Budget, available_slots
+from pyswarm.model.settings.draining import DRAIN_PACE, FORCED, is_draining, is_graceful
+from pyswarm.model.settings.policies import policy_of, untolerated
 from pyswarm.model.states import Availability, TaskOrigin, TaskState
 
 

@@ -8,8 +8,8 @@ from typing import NamedTuple
 from pyswarm._core.orchestrator.rollbacks import template_digest
 from pyswarm._core.store import Reader
 from pyswarm.model import Service
-from pyswarm.model.mistakes import Mistake
-from pyswarm.model.spec_history import known_specs
+from pyswarm.model.rules.mistakes import Mistake
+from pyswarm.model.rules.spec_history import known_specs
 
 
 class OwnChange(NamedTuple):

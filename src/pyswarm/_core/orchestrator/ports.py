@@ -18,8 +18,8 @@ from pyswarm._core.store import Reader
 from pyswarm.errors import SwarmError
 from pyswarm.ipam import Holder, PortAllocator, PortInUse
 from pyswarm.ipam.ports import DYNAMIC_LOW, PROTOCOLS
-from pyswarm.model.deferred_updates import in_force, is_update_deferred
 from pyswarm.model.objects import Service
+from pyswarm.model.rules.deferred_updates import in_force, is_update_deferred
 from pyswarm.model.specs import PortConfig, ServiceSpec
 from pyswarm.model.states import PublishMode
 

@@ -32,7 +32,7 @@ from pyswarm._core.orchestrator.task import (
 from pyswarm._core.store import Change, Changes, Reader, Transaction
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.model.objects import Service, Task
-from pyswarm.model.policies import policy_of
+from pyswarm.model.settings.policies import policy_of
 from pyswarm.model.specs import Replicated as ReplicatedMode
 from pyswarm.model.states import TaskState
 from pyswarm.scheduler.matching.shape import levels_of

@@ -35,9 +35,9 @@ from pyswarm._core.orchestrator.task import (
     tasks_of_slot,
 )
 from pyswarm._core.store import Reader, Transaction
-from pyswarm.model.budgets import Budget
 from pyswarm.model.objects import Task
 from pyswarm.model.replace import replace
+from pyswarm.model.settings.budgets import Budget
 from pyswarm.model.states import TaskOrigin, TaskState
 
 

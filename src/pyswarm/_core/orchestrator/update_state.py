@@ -15,10 +15,14 @@ from enum import Enum, auto
 
 import attrs
 
-from pyswarm.model.deferred_updates import is_approved, is_paused_for_approval, is_update_deferred
-from pyswarm.model.label_settings import pause_after
 from pyswarm.model.objects import Service, UpdateStatus
 from pyswarm.model.replace import replace
+from pyswarm.model.rules.deferred_updates import (
+    is_approved,
+    is_paused_for_approval,
+    is_update_deferred,
+)
+from pyswarm.model.settings.label_settings import pause_after
 from pyswarm.model.states import UpdateState
 
 

@@ -60,7 +60,7 @@ from pyswarm._core.replicas.requests import (
 )
 from pyswarm.errors import PeerUnreachable, SwarmError, Unavailable
 from pyswarm.model import Identity
-from pyswarm.model.replicas import ReplicaPolicy
+from pyswarm.model.settings.replicas import ReplicaPolicy
 from pyswarm.raft import latest_configuration
 from pyswarm.raft.disaster import succeeds, successor_epoch
 from pyswarm.raft.starts import OUTDATED

@@ -56,7 +56,7 @@ from pyswarm._core.replicas.requests import (
 )
 from pyswarm._core.replicas.startup import PAUSE_MAX_S, REPORT_EVERY_S, Startup
 from pyswarm.errors import FailedPrecondition, PeerUnreachable, SwarmError, Unavailable
-from pyswarm.model.formats import OLDEST_FORMAT
+from pyswarm.model.encoding.formats import OLDEST_FORMAT
 from pyswarm.raft.disaster import succeeds
 from pyswarm.raft.starts import OUTDATED
 

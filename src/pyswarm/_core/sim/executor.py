@@ -23,7 +23,7 @@ from pyswarm._core.agent import (
 )
 from pyswarm._core.agent.executor import Returned
 from pyswarm.errors import SwarmError
-from pyswarm.model.results import RESULT_LIMIT
+from pyswarm.model.settings.results import RESULT_LIMIT
 
 BAD_IMAGES = MISSING, SLOW, CRASHING = "missing", "slow", "crashing"
 SICK = "cannot create the task's files: Read-only file system"

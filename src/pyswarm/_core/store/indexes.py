@@ -18,10 +18,10 @@ from itertools import count
 from typing import Any, Self
 
 from pyswarm.model import EndpointSpec
-from pyswarm.model.deferred_updates import in_force
-from pyswarm.model.grants import account_of
 from pyswarm.model.objects import Node, Resource, Service, Task
-from pyswarm.model.references import reference_parts, references, version_stem
+from pyswarm.model.rules.deferred_updates import in_force
+from pyswarm.model.settings.grants import account_of
+from pyswarm.model.settings.references import reference_parts, references, version_stem
 from pyswarm.model.states import EndpointMode, PublishMode
 
 Keys = Callable[[Any], tuple[Hashable, ...]]

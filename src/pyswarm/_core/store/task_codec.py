@@ -14,11 +14,7 @@ from collections.abc import Callable
 from typing import Any
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.labels import FrozenDict
-from pyswarm.model.objects import Endpoint, Service, Task
-from pyswarm.model.replace import replace
-from pyswarm.model.specs import ServiceSpec, TaskSpec
-from pyswarm.model.wire import (
+from pyswarm.model.encoding.wire import (
     decode_trusted,
     decoder_of,
     differ_of,
@@ -27,6 +23,10 @@ from pyswarm.model.wire import (
     field_number,
     patch,
 )
+from pyswarm.model.labels import FrozenDict
+from pyswarm.model.objects import Endpoint, Service, Task
+from pyswarm.model.replace import replace
+from pyswarm.model.specs import ServiceSpec, TaskSpec
 
 ServiceOf = Callable[[str], "Service | None"]
 

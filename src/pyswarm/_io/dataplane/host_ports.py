@@ -23,7 +23,7 @@ import attrs
 from pyswarm._core.agent import TaskContext, parse_environment
 from pyswarm._io.host.process_table import listening
 from pyswarm.model import PortConfig, PublishMode, Task
-from pyswarm.model.loopback import is_of_network
+from pyswarm.model.settings.loopback import is_of_network
 from pyswarm.model.states import Protocol
 
 FIRST_PORT, LAST_PORT = 20_000, 29_999

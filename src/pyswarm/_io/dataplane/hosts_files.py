@@ -28,7 +28,7 @@ from pyswarm._core.network import DnsClient, Names
 from pyswarm._core.network.hosts import LINES, HostsTable
 from pyswarm._core.network.topology import ChangeKey
 from pyswarm._io.host.temporary import PREFIX, TemporaryDirectory, temporary_place
-from pyswarm.model.limits import Limit, Observe
+from pyswarm.model.rules.limits import Limit, Observe
 
 HOSTS, HOST = "PYSWARM_HOSTS", "PYSWARM_HOST_"
 

@@ -29,8 +29,8 @@ from pyswarm._io.dataplane.port_discovery import PortWatcher
 from pyswarm._io.host.host_report import HostReport
 from pyswarm._io.loops.waiter import RepeatingEvent
 from pyswarm.model import PortConfig, Task
-from pyswarm.model.limits import Observe
-from pyswarm.model.loopback import loopback_of
+from pyswarm.model.rules.limits import Observe
+from pyswarm.model.settings.loopback import loopback_of
 
 if TYPE_CHECKING:
     from pyswarm._io.dataplane.dns import Forwarder, NameServer

@@ -16,7 +16,7 @@ import sys
 import threading
 from contextlib import suppress
 
-from pyswarm.model.limits import Limit
+from pyswarm.model.rules.limits import Limit
 
 if sys.platform != "win32":
     import resource

@@ -16,7 +16,7 @@ from typing import Protocol
 import attrs
 
 from pyswarm.errors import FailedPrecondition
-from pyswarm.model.references import SECRETS_ROOT
+from pyswarm.model.settings.references import SECRETS_ROOT
 
 FILE_NAME = ".pyswarm-credential"
 FILE_PATH = f"{SECRETS_ROOT}/{FILE_NAME}"

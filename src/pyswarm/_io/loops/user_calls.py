@@ -37,7 +37,7 @@ from pyswarm._io.loops.calls import Call, NodeStopped, nothing
 from pyswarm._io.observe import announce_error, log_event
 from pyswarm._io.virtual.determinism import report_wrong_loop
 from pyswarm.errors import SwarmError, Unavailable, exception_text
-from pyswarm.model.limits import Limit, Observe
+from pyswarm.model.rules.limits import Limit, Observe
 
 SLOW_S = 30.0
 """A call that should be brief is reported when it has run for this long."""

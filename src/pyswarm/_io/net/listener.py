@@ -31,7 +31,7 @@ from pyswarm._io.net.addresses import HostPort, bind_tcp, is_ip
 from pyswarm._io.net.channel import Channel
 from pyswarm._io.net.unix_sockets import socket_address
 from pyswarm.errors import AlreadyExists, InvalidArgument, Unavailable
-from pyswarm.model.limits import Limit, Observe
+from pyswarm.model.rules.limits import Limit, Observe
 from pyswarm.model.strings import printable, trimmed
 
 SOCKET_MODE = 0o660

@@ -15,10 +15,10 @@ from typing import Protocol, runtime_checkable
 from pyswarm._base.exports import exported_by
 from pyswarm.errors import InvalidArgument, SwarmError
 from pyswarm.model import ServiceSpec
-from pyswarm.model.image_platforms import image_platforms, with_platforms
 from pyswarm.model.images import HOST_IMAGE, ImageReference, ResolvedImage
-from pyswarm.model.references import with_container
 from pyswarm.model.resources import Platform
+from pyswarm.model.settings.image_platforms import image_platforms, with_platforms
+from pyswarm.model.settings.references import with_container
 
 logger: logging.Logger = logging.getLogger("pyswarm.images")
 

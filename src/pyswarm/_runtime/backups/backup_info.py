@@ -9,7 +9,7 @@ from pathlib import Path
 import attrs
 
 from pyswarm._base.exports import exported_by
-from pyswarm.model.serializable import Serializable
+from pyswarm.model.encoding.serializable import Serializable
 
 
 @exported_by("pyswarm")

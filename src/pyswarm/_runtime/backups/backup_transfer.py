@@ -14,7 +14,7 @@ from pyswarm._core.node import NodeRecord
 from pyswarm._core.node.members.releases import format_of_log
 from pyswarm._runtime.backups.backup import Image
 from pyswarm.errors import Unavailable
-from pyswarm.model.formats import FORMAT, needs_newer_release
+from pyswarm.model.encoding.formats import FORMAT, needs_newer_release
 from pyswarm.raft import Entry, EntryKind, Snapshot
 from pyswarm.raft.configuration import decode_configuration, encode_configuration
 from pyswarm.raft.records import decode_hard_state, encode_hard_state

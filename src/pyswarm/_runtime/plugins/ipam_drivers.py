@@ -26,9 +26,9 @@ from pyswarm._io.loops.user_calls import call_driver
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import DeadlineExceeded, InvalidArgument, NotFound, SwarmError, Unavailable
 from pyswarm.ipam.driver import IpamDriver, SubnetRequest, granted_subnets
-from pyswarm.model.limits import truncated
 from pyswarm.model.requests import AssignSubnets, SubnetsReleased
-from pyswarm.model.validate import validate_name
+from pyswarm.model.rules.limits import truncated
+from pyswarm.model.rules.validate import validate_name
 
 CALL_SECONDS_MAX = 15.0
 """The timeout of one call of a driver. It is shorter than the timeout of a request, so that

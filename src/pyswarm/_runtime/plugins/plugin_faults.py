@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 import attrs
 
-from pyswarm.model.limits import truncated
+from pyswarm.model.rules.limits import truncated
 
 REPORT_AFTER_S = 10.0
 """How long a failure must go without a success to be reported. After a timeout of 15 s, the report

@@ -31,7 +31,7 @@ from pyswarm._io.loops.user_calls import call_driver
 from pyswarm._runtime.plugins.plugin_faults import PluginFaults
 from pyswarm.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError
 from pyswarm.model import TaskState
-from pyswarm.model.limits import Observe
+from pyswarm.model.rules.limits import Observe
 from pyswarm.model.session import Dependency, Driven, Plain
 from pyswarm.secretstore.rules import check_payload_size
 
@@ -219,7 +219,7 @@ class SecretDrivers:
 
     async def _ask(self, driver: str, request: DriverRequest) -> tuple[bytes, str, bool]:
         """Return a driver's payload, or else its error and whether that is an outage."""
-        subject = f"{request.kind} {request.name}: driver {driver}"  # see `model/causes.py`
+        subject = f"{request.kind} {request.name}: driver {driver}"  # see `model/rules/causes.py`
         data, error = b"", f"{subject} did not answer within {DRIVER_SECONDS_MAX:g} s"
         is_outage = True
         with trio.move_on_after(DRIVER_SECONDS_MAX):

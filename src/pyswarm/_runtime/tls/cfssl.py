@@ -25,7 +25,7 @@ from pyswarm.ca.certificate import load_bundle
 from pyswarm.ca.keys import hash_for, load_key
 from pyswarm.errors import ExternalCAFailed, InvalidArgument, InvalidCertificate
 from pyswarm.model import CAConfig, ExternalCA
-from pyswarm.model.limits import truncated
+from pyswarm.model.rules.limits import truncated
 from pyswarm.model.strings import printable
 
 OPTIONS = ("label", "profile")  # the fields with which CFSSL selects a signer and its rules

@@ -12,8 +12,8 @@ from collections.abc import Callable
 import trio
 
 from pyswarm._runtime.tls.connection import RETIRE_S, PeerConnection
-from pyswarm.model.faults import CLONE_RETRY_S, CLONED
 from pyswarm.model.session import SessionRefused
+from pyswarm.model.settings.faults import CLONE_RETRY_S, CLONED
 
 PROBE_S = 2.0  # a node that has moved without closing its connection is delayed this long
 POLL_S = 0.05

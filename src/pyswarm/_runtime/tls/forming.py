@@ -34,7 +34,7 @@ from pyswarm._runtime.tls.connection import PeerConnection, PeerRefused
 from pyswarm._runtime.tls.exchange import FormAnswer, FormChallenge, FormOpen, FormQuestion
 from pyswarm._runtime.tls.joining import connect_to_manager
 from pyswarm.errors import SwarmError, Unavailable, decode_error, encode_error
-from pyswarm.model.formats import OLDEST_FORMAT
+from pyswarm.model.encoding.formats import OLDEST_FORMAT
 
 
 def new_secret() -> str:

@@ -21,9 +21,9 @@ from pyswarm._runtime.node import RunningNode
 from pyswarm._runtime.tls.forming import ask_peer
 from pyswarm.errors import SwarmError
 from pyswarm.model import Identity, Role
-from pyswarm.model.formats import unsupported_release
-from pyswarm.model.replicas import replica_policy
+from pyswarm.model.encoding.formats import unsupported_release
 from pyswarm.model.session import OpenSession
+from pyswarm.model.settings.replicas import replica_policy
 
 PROOF_S = 5.0  # the timeout of the exchange; the replica's agent waits no longer for its session
 NO_SECRET = (

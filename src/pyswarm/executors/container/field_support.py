@@ -14,7 +14,7 @@ import attrs
 from pyswarm._core.agent import TaskRejected
 from pyswarm._io.docker_client.engine import fields
 from pyswarm.executors.field_support import Support, is_requested, reject_unsupported, support_table
-from pyswarm.model.probes import is_probe
+from pyswarm.model.settings.probes import is_probe
 from pyswarm.model.specs import ContainerSpec
 
 SINCE: Mapping[str, tuple[int, int]] = {

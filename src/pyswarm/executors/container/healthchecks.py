@@ -25,7 +25,7 @@ from pyswarm._core.agent.health import (
 from pyswarm._io.docker_client.engine import EngineClient, fields, items
 from pyswarm.errors import SwarmError, Unavailable
 from pyswarm.model.resources import NANO
-from pyswarm.model.stored_texts import UNHEALTHY_REASON
+from pyswarm.model.rules.stored_texts import UNHEALTHY_REASON
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 

@@ -21,12 +21,12 @@ from pyswarm._core.docker_api.convert.containers import HEALTH
 from pyswarm._io.docker_client.engine import EngineClient, NoSuchObject, fields, items
 from pyswarm.errors import InvalidArgument
 from pyswarm.executors.container.pulls import Pulls
-from pyswarm.model.causes import is_stalled_pull
 from pyswarm.model.engine import Image
 from pyswarm.model.images import ImageReference
 from pyswarm.model.objects import Task
+from pyswarm.model.rules.causes import is_stalled_pull
+from pyswarm.model.rules.stored_texts import NO_IMAGE, PULL_FAILED, STALLED
 from pyswarm.model.states import TaskOrigin
-from pyswarm.model.stored_texts import NO_IMAGE, PULL_FAILED, STALLED
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 

@@ -28,7 +28,7 @@ from pyswarm._io.failures.errorgroups import run_alongside
 from pyswarm._io.loops.waiter import optional_timeout
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.images import ImageReference
-from pyswarm.model.stored_texts import STALLED
+from pyswarm.model.rules.stored_texts import STALLED
 
 PROGRESS_INTERVAL_S = 2.0
 """The time between two progress messages of a pull. A shorter pull sends none, which saves the

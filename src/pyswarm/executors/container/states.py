@@ -19,7 +19,7 @@ from pyswarm._io.docker_client.engine import EngineRefusal, fields
 from pyswarm.errors import Unavailable
 from pyswarm.executors.blame import details_of_refusal
 from pyswarm.executors.container.ports import host_ports
-from pyswarm.model.stored_texts import OUT_OF_MEMORY
+from pyswarm.model.rules.stored_texts import OUT_OF_MEMORY
 
 KILLED = 137
 

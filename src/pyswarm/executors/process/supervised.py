@@ -38,8 +38,8 @@ from pyswarm.executors.process.execution import (
 from pyswarm.executors.process.launcher import Launcher, ZygoteClient
 from pyswarm.executors.process.volume_mounts import VolumeMount
 from pyswarm.model.engine import Command
+from pyswarm.model.rules.stored_texts import OUT_OF_MEMORY, OUTPUT_LOST
 from pyswarm.model.specs import PortConfig
-from pyswarm.model.stored_texts import OUT_OF_MEMORY, OUTPUT_LOST
 
 logger: logging.Logger = logging.getLogger("pyswarm.executor")
 

@@ -26,6 +26,7 @@ from pyswarm.errors import FailedPrecondition, InvalidArgument, UndecodableObjec
 from pyswarm.model.custom_objects.converters import dumps, from_data, to_data
 from pyswarm.model.custom_objects.immutable import is_immutable
 from pyswarm.model.custom_objects.kinds import Kind, kind_of_class
+from pyswarm.model.custom_objects.object_names import shown_name
 from pyswarm.model.custom_objects.round_trip import (
     ConversionError,
     call_at_root,
@@ -41,7 +42,6 @@ from pyswarm.model.custom_objects.unknown_fields import (
     with_preferred_keys,
     with_unknown,
 )
-from pyswarm.model.object_names import shown_name
 
 T = TypeVar("T")
 

@@ -17,9 +17,9 @@ from typing import Protocol, cast
 from pyswarm._base.arguments import check_function
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import OUTAGE_LABEL
-from pyswarm.model.policies import untolerated
 from pyswarm.model.resources import NANO, GenericResource
-from pyswarm.model.shares import show_amount
+from pyswarm.model.settings.policies import untolerated
+from pyswarm.model.settings.shares import show_amount
 from pyswarm.model.states import Availability
 from pyswarm.model.strings import quantity
 from pyswarm.scheduler.matching.constraint import Constraint

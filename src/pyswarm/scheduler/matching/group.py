@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from pyswarm.model.objects import Task
-from pyswarm.model.policies import NO_POLICY, Policy
+from pyswarm.model.settings.policies import NO_POLICY, Policy
 from pyswarm.model.states import TaskOrigin, TaskState
 from pyswarm.scheduler.matching.node import NodeInfo
 from pyswarm.scheduler.matching.shape import Level, Shape, levels_of

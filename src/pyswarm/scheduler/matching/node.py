@@ -15,11 +15,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 
-from pyswarm.model.causes import NodeCause, node_cause
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.resources import NANO, UNIT, GenericResource, Resources
+from pyswarm.model.rules.causes import NodeCause, node_cause
+from pyswarm.model.rules.sickness import sickness
 from pyswarm.model.session import TUNNEL_LABEL
-from pyswarm.model.sickness import sickness
 from pyswarm.model.states import Availability, NodeState, PublishMode, TaskState
 from pyswarm.scheduler.matching.constraint import IPAddress, parse_ip
 from pyswarm.scheduler.matching.reservation import Holder, Reservation, resources_of

@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import islice, takewhile
 
-from pyswarm.model.draining import is_graceful
 from pyswarm.model.objects import Task
+from pyswarm.model.settings.draining import is_graceful
 from pyswarm.model.states import TaskOrigin
 from pyswarm.scheduler.base.steps import Steps
 from pyswarm.scheduler.matching.group import (

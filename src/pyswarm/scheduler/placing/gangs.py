@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from itertools import chain
 
 from pyswarm.model.objects import Task
-from pyswarm.model.policies import Policy
+from pyswarm.model.settings.policies import Policy
 from pyswarm.model.states import TaskOrigin
 from pyswarm.scheduler.base.steps import Steps
 from pyswarm.scheduler.matching.group import TaskGroup, is_planned_successor

@@ -47,8 +47,8 @@ from typing import NamedTuple
 
 import attrs
 
-from pyswarm.model.budgets import Budget, available_slots
 from pyswarm.model.objects import Task
+from pyswarm.model.settings.budgets import Budget, available_slots
 from pyswarm.scheduler.base.steps import SCORE_WORK, Steps
 from pyswarm.scheduler.matching.filters import FILTERS
 from pyswarm.scheduler.matching.group import TaskGroup, is_job, is_planned, queued_at

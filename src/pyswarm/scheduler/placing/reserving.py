@@ -14,7 +14,7 @@ from math import inf
 from typing import NamedTuple
 
 from pyswarm.model.objects import Task
-from pyswarm.model.stored_texts import PREEMPTED_BY
+from pyswarm.model.rules.stored_texts import PREEMPTED_BY
 from pyswarm.scheduler.base.steps import Steps
 from pyswarm.scheduler.matching.group import TaskGroup, Turn, is_job, is_planned_successor
 from pyswarm.scheduler.matching.node import without

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from pyswarm.model.policies import STICKY_HINT
 from pyswarm.model.replace import replace
+from pyswarm.model.rules.stored_texts import MESSAGE_GANG, STICKY_WAIT
+from pyswarm.model.settings.policies import STICKY_HINT
 from pyswarm.model.states import Availability
-from pyswarm.model.stored_texts import MESSAGE_GANG, STICKY_WAIT
 from pyswarm.scheduler.base.steps import FILTER_WORK, GROUP_WORK, Steps, finish
 from pyswarm.scheduler.matching.filters import FILTERS, Filter, LabelLimitFilter
 from pyswarm.scheduler.matching.group import GroupKey, TaskGroup

@@ -15,10 +15,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush
 
-from pyswarm.model.causes import ErrorCause, error_cause
 from pyswarm.model.objects import Failure, Task
+from pyswarm.model.rules.causes import ErrorCause, error_cause
+from pyswarm.model.rules.stored_texts import HUNG_MARK
 from pyswarm.model.states import TaskState
-from pyswarm.model.stored_texts import HUNG_MARK
 
 FAILURES_PENALISED = 5  # SwarmKit's maxFailures
 FAILURE_SECONDS = 300.0  # SwarmKit's monitorFailures

@@ -6,9 +6,9 @@ from collections import Counter
 from collections.abc import Mapping
 from operator import attrgetter
 
-from pyswarm.model.formats import FORMAT
+from pyswarm.model.encoding.formats import FORMAT
 from pyswarm.model.objects import Task
-from pyswarm.model.policies import NO_POLICY, Policy, has_policy_labels, slot_node
+from pyswarm.model.settings.policies import NO_POLICY, Policy, has_policy_labels, slot_node
 
 
 class ServiceSettings:

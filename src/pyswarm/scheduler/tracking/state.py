@@ -18,8 +18,8 @@ from operator import attrgetter
 from pyswarm._base.arguments import check_type
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Network, Node, Service, Task
-from pyswarm.model.policies import NO_POLICY, STICKY, Policy, parse_policy, policy_of
-from pyswarm.model.sickness import sickness
+from pyswarm.model.rules.sickness import sickness
+from pyswarm.model.settings.policies import NO_POLICY, STICKY, Policy, parse_policy, policy_of
 from pyswarm.model.specs import GlobalJob, Replicated, ReplicatedJob, ServiceSpec
 from pyswarm.model.states import NodeState, TaskOrigin, TaskState
 from pyswarm.scheduler.base.changelog import ChangeLog

@@ -35,7 +35,12 @@ from pyswarm.model import (
     Task,
     TaskState,
 )
-from pyswarm.model.references import reference_parts, references, with_id_and_name, with_references
+from pyswarm.model.settings.references import (
+    reference_parts,
+    references,
+    with_id_and_name,
+    with_references,
+)
 from pyswarm.scheduler.matching.constraint import parse_all
 from pyswarm.scheduler.plan import node_names
 from pyswarm.scheduler.planfile import networks_of

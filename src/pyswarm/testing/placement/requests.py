@@ -42,11 +42,8 @@ from pyswarm.model import (
     TaskState,
     replace,
 )
-from pyswarm.model.formats import FORMAT
+from pyswarm.model.encoding.formats import FORMAT
 from pyswarm.model.images import is_image_reference
-from pyswarm.model.label_settings import schedule_of
-from pyswarm.model.policies import policy_of
-from pyswarm.model.references import reference_parts, references, with_container
 from pyswarm.model.requests import (
     CreateNetwork,
     CreateService,
@@ -54,6 +51,9 @@ from pyswarm.model.requests import (
     ResumeUpdate,
     UpdateService,
 )
+from pyswarm.model.settings.label_settings import schedule_of
+from pyswarm.model.settings.policies import policy_of
+from pyswarm.model.settings.references import reference_parts, references, with_container
 from pyswarm.scheduler.planfile import networks_of
 
 START = 1_700_000_000.0  # the cluster time at which every fleet begins

@@ -31,8 +31,8 @@ from pyswarm._io.registry import Credentials, RegistryClient
 from pyswarm.errors import InvalidArgument, NotFound, Unauthenticated, Unavailable
 from pyswarm.executors import CallableExecutor, Image, ProcessExecutor
 from pyswarm.model import ContainerSpec, Platform, ServiceSpec, TaskSpec
-from pyswarm.model.auth import MARK, sealed_auth
 from pyswarm.model.images import ImageReference
+from pyswarm.model.settings.auth import MARK, sealed_auth
 from support.registries import NEEDS_REGISTRY, REGISTRY, SINGLE, push, put_manifest, registry
 from support.swarms import WAIT_S, free_ports, one_node
 

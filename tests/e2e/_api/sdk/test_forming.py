@@ -21,7 +21,7 @@ from pyswarm._io.net.shared_secret import unverified_context
 from pyswarm._runtime.tls.credentials import Credentials
 from pyswarm.ca import RootCA
 from pyswarm.model import Identity, Role
-from pyswarm.model.replicas import ReplicaPolicy
+from pyswarm.model.settings.replicas import ReplicaPolicy
 from support.replicas import SECRET, replicas, until_voters, voters_of
 from support.swarms import WAIT_S, executor, free_ports, until
 

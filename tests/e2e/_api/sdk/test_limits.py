@@ -16,9 +16,9 @@ from pyswarm.model import (
     IPAMOptions,
     NetworkAttachmentConfig,
     NetworkSpec,
-    limits,
     service_spec,
 )
+from pyswarm.model.rules import limits
 from support.limits import PAGE, defined_limits, documented_limits
 from support.swarms import executor
 

@@ -14,7 +14,7 @@ from pyswarm._base import steps
 from pyswarm._core.node.coordination.listeners import BOOKMARK_EVERY, Interest, Listeners
 from pyswarm._core.store import watch
 from pyswarm._runtime.node import RunningNode
-from pyswarm.model.object_filter import ObjectFilter
+from pyswarm.model.custom_objects.object_filter import ObjectFilter
 from pyswarm.testing import LocalSwarm
 from support.credentials import Report, limited_to, manager
 from support.held_objects import Mailbox

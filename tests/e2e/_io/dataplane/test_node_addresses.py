@@ -17,9 +17,9 @@ from pyswarm._runtime.tls import joining
 from pyswarm.executors import ProcessExecutor
 from pyswarm.ipam import AddressPool
 from pyswarm.model import Node, NodeDescription, PortConfig
-from pyswarm.model.formats import within
-from pyswarm.model.node_addresses import SITES_LABEL, sites_of
+from pyswarm.model.encoding.formats import within
 from pyswarm.model.session import Frontend
+from pyswarm.model.settings.node_addresses import SITES_LABEL, sites_of
 from support.swarms import until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="uses several loopback addresses")

@@ -24,7 +24,7 @@ from pyswarm.model import (
     TaskSpec,
     replace,
 )
-from pyswarm.model.object_filter import ObjectFilter
+from pyswarm.model.custom_objects.object_filter import ObjectFilter
 from support.control_harness import WHY, sealed
 from support.stored_state import State, access_with, stored
 

@@ -14,7 +14,7 @@ from pyswarm._core.docker_api.messages import Response
 from pyswarm._io.docker_client import find_engine
 from pyswarm._io.net.httpserver import HttpServer
 from pyswarm._io.net.listener import ConnectionPlaces, ListenAddress, accept_all, listening
-from pyswarm.model.limits import Limit
+from pyswarm.model.rules.limits import Limit
 from support.daemon_host import hosted
 from support.swarms import free_ports
 

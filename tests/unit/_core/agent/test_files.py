@@ -6,8 +6,8 @@ import pytest
 
 from pyswarm._core.agent import Operation, Perform, SavedTask, Tick
 from pyswarm.model.objects import TaskStatus
-from pyswarm.model.references import CONFIGS_ROOT, SECRETS_ROOT, target_path
 from pyswarm.model.session import Dependency, Plain
+from pyswarm.model.settings.references import CONFIGS_ROOT, SECRETS_ROOT, target_path
 from pyswarm.model.specs import ConfigReference, ContainerSpec, SecretReference
 from pyswarm.model.states import TaskState
 from support.agent_harness import AgentHarness, make_task, performed

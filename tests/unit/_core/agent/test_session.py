@@ -20,7 +20,7 @@ from pyswarm._core.agent import (
 )
 from pyswarm._core.agent.remotes import BAD, BIAS, GOOD, Remotes
 from pyswarm._core.agent.reporter import TRANSIENT_DELAY_SECONDS
-from pyswarm.model.formats import introduced
+from pyswarm.model.encoding.formats import introduced
 from pyswarm.model.objects import Network, Node, NodeDescription, TaskStatus
 from pyswarm.model.replace import replace
 from pyswarm.model.session import (

@@ -31,7 +31,7 @@ from pyswarm.model import (
     TaskStatus,
     replace,
 )
-from pyswarm.model.formats import FORMAT, OLDEST_FORMAT
+from pyswarm.model.encoding.formats import FORMAT, OLDEST_FORMAT
 from pyswarm.model.session import (
     Assignments,
     HeartbeatAnswer,

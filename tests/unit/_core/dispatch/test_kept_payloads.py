@@ -10,7 +10,7 @@ from pyswarm.model import (
     SecretSpec,
     replace,
 )
-from pyswarm.model.formats import FORMAT, FORMAT_LABEL
+from pyswarm.model.encoding.formats import FORMAT, FORMAT_LABEL
 from pyswarm.model.session import Assignments, Dependency, OpenSession, Plain
 from support.agent_harness import make_task
 from support.control_harness import sealed

@@ -3,9 +3,9 @@
 import pytest
 
 from pyswarm.model import ContainerSpec, Node, NodeDescription, Task, TaskSpec, TaskState, replace
-from pyswarm.model.auth import auth_text
-from pyswarm.model.formats import FORMAT, FORMAT_LABEL
-from pyswarm.model.pulls import PULLS_LABEL
+from pyswarm.model.encoding.formats import FORMAT, FORMAT_LABEL
+from pyswarm.model.settings.auth import auth_text
+from pyswarm.model.settings.pulls import PULLS_LABEL
 from support.control_harness import sealed
 from support.dispatcher_harness import MANAGERS, DispatcherHarness
 

@@ -23,8 +23,8 @@ from pyswarm.model import (
     TaskStatus,
     replace,
 )
+from pyswarm.model.rules.stored_texts import STOPPED, STOPPING
 from pyswarm.model.session import Assignments, OpenSession, SessionChanged
-from pyswarm.model.stored_texts import STOPPED, STOPPING
 from support.dispatcher_harness import MANAGERS, PERIOD, DispatcherHarness
 
 

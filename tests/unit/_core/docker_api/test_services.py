@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from pyswarm.model import NodeState, TaskState, replace
-from pyswarm.model.formats import FORMAT
+from pyswarm.model.encoding.formats import FORMAT
 from pyswarm.model.requests import CreateService, UpdateService
 from support.control_harness import ControlHarness
 from unit._core.docker_api.in_memory_api import InMemoryApi, task_of

@@ -6,8 +6,8 @@ import attrs
 
 from pyswarm._core.network import LoopbackListener, NetworksView, Port, listener_rules
 from pyswarm.model import Network, PortConfig, PublishMode
-from pyswarm.model.loopback import loopback_of
 from pyswarm.model.session import NetworkMember, NetworkNews, NetworkService
+from pyswarm.model.settings.loopback import loopback_of
 from pyswarm.model.specs import IPAMConfig, NetworkSpec
 
 NETWORK = Network("back", NetworkSpec(name="back"), ipam=(IPAMConfig("10.0.1.0/24"),))

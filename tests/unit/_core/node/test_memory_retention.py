@@ -24,7 +24,6 @@ from pyswarm.model import (
     replace,
     service_spec,
 )
-from pyswarm.model.references import with_container
 from pyswarm.model.requests import (
     CreateNetwork,
     CreateSecret,
@@ -35,6 +34,7 @@ from pyswarm.model.requests import (
     RemoveService,
     UpdateService,
 )
+from pyswarm.model.settings.references import with_container
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.placing import pool_cache
 from support.stepped_cluster import SteppedCluster

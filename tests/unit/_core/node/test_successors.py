@@ -4,7 +4,7 @@ import pytest
 
 from pyswarm._core.node import FromPeer
 from pyswarm.model import Identity, Role
-from pyswarm.model.formats import FORMAT
+from pyswarm.model.encoding.formats import FORMAT
 from pyswarm.model.session import ManagerAddress, SessionOpened, SessionRefused, Trust
 from support.stepped_cluster import SteppedCluster
 

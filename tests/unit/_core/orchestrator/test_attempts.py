@@ -5,8 +5,8 @@ import pytest
 from pyswarm._core.node.handlers.nodes import record_status
 from pyswarm._core.orchestrator.job_state import JobState, read_run_status
 from pyswarm.model import EndCause, NodeState, TaskState, TaskStatus, replace
-from pyswarm.model.formats import FORMAT_LABEL
-from pyswarm.model.label_settings import RETRY_EXIT_CODES
+from pyswarm.model.encoding.formats import FORMAT_LABEL
+from pyswarm.model.settings.label_settings import RETRY_EXIT_CODES
 from support.reconciler_harness import WHY, ReconcilerHarness, ReplicatedJob, make_spec
 
 CRASH = TaskStatus(TaskState.FAILED, err="task: non-zero exit (1)", exit_code=1)

@@ -10,7 +10,7 @@ from hypothesis import given, settings, strategies as st
 from pyswarm._base.machine import Reason
 from pyswarm._core.orchestrator.backlog import Backlog
 from pyswarm.model import Global, JobStatus, Replicated, ReplicatedJob, Service
-from pyswarm.model.policies import PRIORITY
+from pyswarm.model.settings.policies import PRIORITY
 from support.reconciler_harness import ReconcilerHarness, make_spec
 
 STEPS = st.one_of(

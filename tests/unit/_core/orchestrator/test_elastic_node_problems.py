@@ -4,7 +4,7 @@ import pytest
 
 from pyswarm._core.orchestrator.diagnosis import node_problem
 from pyswarm.model import NodeDescription, NodeState, replace
-from pyswarm.model.replicas import REPLICA_LABEL
+from pyswarm.model.settings.replicas import REPLICA_LABEL
 from pyswarm.testing.placement import node
 
 

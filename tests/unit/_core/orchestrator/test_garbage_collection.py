@@ -5,8 +5,8 @@ import pytest
 from pyswarm._core.orchestrator.code import UnusedCode
 from pyswarm._core.orchestrator.owners import OwnedObjects, discard
 from pyswarm.model import TaskState, replace
-from pyswarm.model.code import CODE_ROOT, KEEP_S, part_name
 from pyswarm.model.custom_objects.kinds import STACK_RECORD
+from pyswarm.model.encoding.wire import packed
 from pyswarm.model.objects import (
     Config,
     Extension,
@@ -18,6 +18,7 @@ from pyswarm.model.objects import (
     Task,
 )
 from pyswarm.model.requests import CreateService, RemoveService, RollBackService, Together
+from pyswarm.model.settings.code import CODE_ROOT, KEEP_S, part_name
 from pyswarm.model.specs import (
     ConfigReference,
     ConfigSpec,
@@ -29,7 +30,6 @@ from pyswarm.model.specs import (
     ServiceSpec,
     TaskSpec,
 )
-from pyswarm.model.wire import packed
 from support.reconciler_harness import WHY, ReconcilerHarness, make_spec
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pyswarm.model.draining import DRAIN_PACE, GRACEFUL
+from pyswarm.model.settings.draining import DRAIN_PACE, GRACEFUL
 from pyswarm.model.specs import Global, Placement, RestartPolicy
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskState
 from support.reconciler_harness import Program, ReconcilerHarness, make_spec

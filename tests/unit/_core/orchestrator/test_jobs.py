@@ -14,9 +14,9 @@ from pyswarm._core.orchestrator.restart import Restarts
 from pyswarm._core.orchestrator.time_limits import timed_out_status
 from pyswarm._core.store import Transaction
 from pyswarm.model import TaskSpec, TaskStatus, replace
-from pyswarm.model.label_settings import RETRY_EXIT_CODES, TIME_LIMIT
 from pyswarm.model.objects import Task
 from pyswarm.model.requests import CancelRun, UpdateService
+from pyswarm.model.settings.label_settings import RETRY_EXIT_CODES, TIME_LIMIT
 from pyswarm.model.specs import Placement, RestartPolicy
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskState
 from support.reconciler_harness import (

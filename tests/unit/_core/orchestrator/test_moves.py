@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from pyswarm.model.draining import DRAIN_ORDER
-from pyswarm.model.label_settings import PAUSE_AFTER
 from pyswarm.model.replace import replace
+from pyswarm.model.settings.draining import DRAIN_ORDER
+from pyswarm.model.settings.label_settings import PAUSE_AFTER
 from pyswarm.model.specs import Placement, RestartPolicy, UpdateConfig
 from pyswarm.model.states import Availability, NodeState, RestartCondition, TaskState, UpdateOrder
 from support.reconciler_harness import WHY, Program, ReconcilerHarness, make_spec

@@ -14,16 +14,9 @@ from pyswarm._core.orchestrator.spec_history import (
     with_failure,
 )
 from pyswarm._core.store import Store
-from pyswarm.model import (
-    Replicated,
-    Service,
-    Task,
-    TaskState,
-    UpdateState,
-    spec_history as rules,
-    stored_texts,
-)
+from pyswarm.model import Replicated, Service, Task, TaskState, UpdateState
 from pyswarm.model.objects import JudgedSpec, SpecHistory, UpdateStatus
+from pyswarm.model.rules import spec_history as rules, stored_texts
 from pyswarm.model.states import SpecVerdict
 
 NOW = 100.0

@@ -15,8 +15,8 @@ from pyswarm._core.orchestrator.diagnosis import (
 )
 from pyswarm.model import JobStatus, Service, Task, TaskState, UpdateState, replace
 from pyswarm.model.objects import UpdateStatus
+from pyswarm.model.rules.stored_texts import UNHEALTHY
 from pyswarm.model.states import TaskOrigin
-from pyswarm.model.stored_texts import UNHEALTHY
 from pyswarm.testing.placement import node
 
 NODES = {

@@ -9,10 +9,10 @@ from pyswarm._core.orchestrator.conditions import is_paused_for_approval
 from pyswarm._core.orchestrator.rollout import progress
 from pyswarm._core.store import Transaction
 from pyswarm.errors import OutOfSequence
-from pyswarm.model.budgets import MAX_UNAVAILABLE
-from pyswarm.model.label_settings import PAUSE_AFTER
 from pyswarm.model.objects import Config
-from pyswarm.model.policies import GANG
+from pyswarm.model.settings.budgets import MAX_UNAVAILABLE
+from pyswarm.model.settings.label_settings import PAUSE_AFTER
+from pyswarm.model.settings.policies import GANG
 from pyswarm.model.specs import (
     ConfigReference,
     ConfigSpec,

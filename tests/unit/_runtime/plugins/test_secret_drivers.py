@@ -11,7 +11,7 @@ import trio
 from pyswarm import Cluster, InvalidArgument, TaskState
 from pyswarm._runtime.plugins.secret_drivers import CALLS_MAX
 from pyswarm.model import Task, TaskSpec
-from pyswarm.model.backoff import failures_for_delay
+from pyswarm.model.rules.backoff import failures_for_delay
 from pyswarm.testing import LocalSwarm
 
 WEB = {"image": "app", "secrets": ["key"]}

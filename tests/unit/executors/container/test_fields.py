@@ -10,7 +10,7 @@ from pyswarm.executors.container.field_support import check, dropped_limits, hon
 from pyswarm.executors.container.ports import address_of_port, host_ports
 from pyswarm.executors.field_support import Support
 from pyswarm.model import ContainerSpec, Mount, Task, TaskSpec
-from pyswarm.model.host_ports import published_for
+from pyswarm.model.settings.host_ports import published_for
 from pyswarm.model.specs import (
     BindOptions,
     CredentialSpec,

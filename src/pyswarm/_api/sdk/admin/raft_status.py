@@ -6,7 +6,7 @@ import attrs
 
 from pyswarm._base.durations import Histogram
 from pyswarm._base.exports import exported_by
-from pyswarm.model.serializable import Serializable
+from pyswarm.model.encoding.serializable import Serializable
 
 
 @exported_by("pyswarm")

@@ -13,7 +13,7 @@ from pyswarm._api.sdk.operations import ApiObject, reads, streams, writes
 from pyswarm._api.sdk.streams import Stream
 from pyswarm._io.clock import wall_time
 from pyswarm._io.loops.thread import run_blocking
-from pyswarm.model.formats import FORMAT
+from pyswarm.model.encoding.formats import FORMAT
 
 PARTS_PER_FRAME = 8  # about 2 MiB, so that a large backup does not delay the replica's heartbeats
 

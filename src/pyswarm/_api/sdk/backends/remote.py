@@ -30,7 +30,7 @@ from pyswarm._io.host.fork import check_not_forked
 from pyswarm._io.loops import TrioLoop, trio_loop
 from pyswarm.errors import Internal, InvalidArgument, PermissionDenied, SwarmError, Unavailable
 from pyswarm.model import Node
-from pyswarm.model.formats import within
+from pyswarm.model.encoding.formats import within
 
 
 class RemoteBackend(ForwardingBackend):

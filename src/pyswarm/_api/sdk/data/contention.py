@@ -15,7 +15,7 @@ import trio
 
 from pyswarm._api.sdk.backends.protocols import Backend
 from pyswarm._base.backoff import backoffs
-from pyswarm.model.object_filter import ObjectFilter
+from pyswarm.model.custom_objects.object_filter import ObjectFilter
 from pyswarm.model.requests import ObjectRead
 
 PATIENCE_S = 30.0  # how long a transaction is repeated

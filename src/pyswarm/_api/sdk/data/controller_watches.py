@@ -27,7 +27,7 @@ from pyswarm._io.loops.user_calls import SLOW_S, SupervisedCall
 from pyswarm._io.observe import log_event
 from pyswarm.errors import InvalidArgument, exception_text, shown
 from pyswarm.model import replace
-from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
+from pyswarm.model.custom_objects.object_filter import EVERYTHING, ObjectFilter
 
 if TYPE_CHECKING:
     from pyswarm import Cluster

@@ -37,8 +37,8 @@ from pyswarm.errors import (
     Unavailable,
 )
 from pyswarm.model import Resource
-from pyswarm.model.object_filter import ObjectFilter
-from pyswarm.model.object_names import name_of, shown_name
+from pyswarm.model.custom_objects.object_filter import ObjectFilter
+from pyswarm.model.custom_objects.object_names import name_of, shown_name
 
 if TYPE_CHECKING:
     from pyswarm import Cluster

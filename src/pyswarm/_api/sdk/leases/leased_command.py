@@ -30,7 +30,7 @@ from pyswarm._io.loops.calls import nothing
 from pyswarm._io.loops.thread import in_thread
 from pyswarm._io.observe import log_event
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.commands import program_words
+from pyswarm.model.keywords.commands import program_words
 
 PROGRAM = ("pyswarm.executors.process.supervisor", "pyswarm.executors.process.lease_supervisor")
 

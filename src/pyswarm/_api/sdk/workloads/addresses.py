@@ -9,9 +9,9 @@ from pyswarm._api.sdk.backends.protocols import StoreBackend, has_node
 from pyswarm._io.net.addresses import split
 from pyswarm.errors import FailedPrecondition, Unavailable
 from pyswarm.model import PortConfig, PublishMode, Replicated, Task, TaskState
-from pyswarm.model.host_ports import published_for
-from pyswarm.model.node_addresses import publish_addr_of
 from pyswarm.model.session import is_loopback
+from pyswarm.model.settings.host_ports import published_for
+from pyswarm.model.settings.node_addresses import publish_addr_of
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Store

@@ -41,8 +41,8 @@ from pyswarm._api.sdk.workloads.ignore_files import IGNORE_FILE, IgnoreRules
 from pyswarm._io.clock import wall_time
 from pyswarm._io.host.code_archive import Entry, write_parts
 from pyswarm.errors import InvalidArgument, shown
-from pyswarm.model.code import PART_BYTES, part_name, startup_conflict
-from pyswarm.model.limits import CODE_BYTES, MIB
+from pyswarm.model.rules.limits import CODE_BYTES, MIB
+from pyswarm.model.settings.code import PART_BYTES, part_name, startup_conflict
 
 logger: logging.Logger = logging.getLogger("pyswarm")
 

@@ -6,10 +6,10 @@ import attrs
 
 from pyswarm._base.exports import exported_by
 from pyswarm.errors import FailedPrecondition
-from pyswarm.model.causes import has_lost_output
-from pyswarm.model.limits import OUTPUT_BYTES_MAX
-from pyswarm.model.serializable import Json, Serializable
-from pyswarm.model.stored_texts import OUTPUT_LOST
+from pyswarm.model.encoding.serializable import Json, Serializable
+from pyswarm.model.rules.causes import has_lost_output
+from pyswarm.model.rules.limits import OUTPUT_BYTES_MAX
+from pyswarm.model.rules.stored_texts import OUTPUT_LOST
 
 
 def _encoded(output: str | bytes) -> bytes:

@@ -55,8 +55,8 @@ from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, Unimpl
 from pyswarm.model import ServiceSpec
 from pyswarm.model.images import ImageReference
 from pyswarm.model.objects import ENCRYPTED_OPTION
-from pyswarm.model.references import with_container
 from pyswarm.model.requests import CreateConfig, CreateSecret, Step, Together
+from pyswarm.model.settings.references import with_container
 from pyswarm.secretstore import Kind, Sealer
 
 T = TypeVar("T")

@@ -16,7 +16,7 @@ from pyswarm._api.sdk.time_limit import time_left
 from pyswarm._api.sdk.workloads.convergence import Outcomes
 from pyswarm.errors import DeadlineExceeded, SwarmError
 from pyswarm.model import NodeState, Task, TaskState
-from pyswarm.model.limits import truncated
+from pyswarm.model.rules.limits import truncated
 from pyswarm.model.strings import printable_lines
 
 LINES = 10

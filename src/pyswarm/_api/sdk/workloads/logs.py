@@ -35,8 +35,8 @@ from pyswarm.errors import (
     exception_text,
 )
 from pyswarm.model import NodeState, Task, TaskState, parse_duration
+from pyswarm.model.encoding.serializable import Json, Serializable
 from pyswarm.model.objects import NO_READING
-from pyswarm.model.serializable import Json, Serializable
 from pyswarm.model.value import since as since_format
 
 if TYPE_CHECKING:

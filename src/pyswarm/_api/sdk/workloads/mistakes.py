@@ -9,7 +9,7 @@ import logging
 from collections.abc import Iterable
 from functools import lru_cache
 
-from pyswarm.model.causes import warning_code
+from pyswarm.model.rules.causes import warning_code
 
 logger: logging.Logger = logging.getLogger("pyswarm.services")
 

@@ -12,10 +12,14 @@ from pyswarm._api.sdk.backends.protocols import StoreBackend
 from pyswarm._api.sdk.workloads.mistakes import log_mistakes
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Platform, ServiceSpec
-from pyswarm.model.auth import auth_text, sealed_auth
-from pyswarm.model.image_platforms import image_platforms, with_platforms, with_platforms_label
-from pyswarm.model.limits import check_spec
-from pyswarm.model.references import with_container
+from pyswarm.model.rules.limits import check_spec
+from pyswarm.model.settings.auth import auth_text, sealed_auth
+from pyswarm.model.settings.image_platforms import (
+    image_platforms,
+    with_platforms,
+    with_platforms_label,
+)
+from pyswarm.model.settings.references import with_container
 
 
 async def pin_image(

@@ -20,8 +20,8 @@ from pyswarm._base.spelling import closest_match
 from pyswarm._base.steps import Steps, compute, finish
 from pyswarm.errors import NotFound, Unavailable
 from pyswarm.model import Service
-from pyswarm.model.deferred_updates import in_force
-from pyswarm.model.serializable import Serializable
+from pyswarm.model.encoding.serializable import Serializable
+from pyswarm.model.rules.deferred_updates import in_force
 from pyswarm.model.session import NetworkNews
 from pyswarm.model.strings import trimmed
 

@@ -12,9 +12,9 @@ from pyswarm._api.sdk.backends.protocols import StoreBackend
 from pyswarm._api.sdk.sources import resolved_in_caller
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Service, ServiceSpec
-from pyswarm.model.build import service_spec
-from pyswarm.model.change import REFERENCE_REMOVALS, changed, edited_networks
-from pyswarm.model.references import (
+from pyswarm.model.keywords.build import service_spec
+from pyswarm.model.keywords.change import REFERENCE_REMOVALS, changed, edited_networks
+from pyswarm.model.settings.references import (
     Reference,
     reference_parts,
     references,

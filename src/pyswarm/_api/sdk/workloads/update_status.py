@@ -20,7 +20,7 @@ from pyswarm._api.sdk.workloads.convergence import proving_time_left
 from pyswarm._base.exports import exported_by
 from pyswarm._base.steps import Steps, compute
 from pyswarm.model import Service, TaskState, UpdateState
-from pyswarm.model.serializable import Serializable
+from pyswarm.model.encoding.serializable import Serializable
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Reader

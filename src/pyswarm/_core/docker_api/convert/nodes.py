@@ -15,11 +15,11 @@ from pyswarm._core.docker_api.convert.parts import (
 )
 from pyswarm._core.docker_api.convert.tasks import PLATFORM, show_resources
 from pyswarm.model import Availability, Membership, Node, NodeDescription, NodeSpec, Role, TLSInfo
-from pyswarm.model.faults import FAULT_LABEL_PREFIX, SUBJECTS_LABEL_PREFIX
-from pyswarm.model.formats import FORMAT_LABEL, VERSION_LABEL
-from pyswarm.model.node_addresses import PORT_LABEL_PREFIX, PUBLISH_LABEL, SITES_LABEL
+from pyswarm.model.encoding.formats import FORMAT_LABEL, VERSION_LABEL
 from pyswarm.model.objects import OUTAGE_LABEL, PROBLEM_LABEL
 from pyswarm.model.session import NO_OVERLAY_LABEL, OVERLAY_LABEL, TUNNEL_LABEL
+from pyswarm.model.settings.faults import FAULT_LABEL_PREFIX, SUBJECTS_LABEL_PREFIX
+from pyswarm.model.settings.node_addresses import PORT_LABEL_PREFIX, PUBLISH_LABEL, SITES_LABEL
 from pyswarm.model.value import converted
 
 INTERNAL_LABELS = (

@@ -46,12 +46,12 @@ from pyswarm.model import (
     TaskSpec,
     TaskState,
 )
-from pyswarm.model.backoff import retry_note
-from pyswarm.model.causes import split_note
 from pyswarm.model.engine_plugins import PLUGIN as PLUGIN, PLUGIN_PAYLOAD
-from pyswarm.model.host_ports import published_on_host
+from pyswarm.model.rules.backoff import retry_note
+from pyswarm.model.rules.causes import split_note
+from pyswarm.model.rules.validate import is_ip_address
+from pyswarm.model.settings.host_ports import published_on_host
 from pyswarm.model.specs import LIMITS, PLACEMENT, RESERVATIONS, RESOURCES, WINDOW
-from pyswarm.model.validate import is_ip_address
 from pyswarm.model.value import converted
 
 _EMPTY_SPEC = TaskSpec()

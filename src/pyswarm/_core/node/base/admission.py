@@ -25,10 +25,10 @@ from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unde
 from pyswarm.model import Labels, Network, Node, ResourceSpec, Service, ServiceSpec, Task, replace
 from pyswarm.model.custom_objects.kinds import check_kind
 from pyswarm.model.custom_objects.object_codec import ObjectCodec, StoredForm
-from pyswarm.model.format_gates import OBJECTS_FORMAT
+from pyswarm.model.custom_objects.object_names import name_of
+from pyswarm.model.encoding.format_gates import OBJECTS_FORMAT
 from pyswarm.model.labels import no_labels
-from pyswarm.model.limits import truncated
-from pyswarm.model.object_names import name_of
+from pyswarm.model.rules.limits import truncated
 
 ERROR_CHARACTERS_MAX = 500  # the limit for an unexpected exception's text in the caller's error
 _KIND_SEPARATOR = "@"  # as in the plug-in name ``never_shrinks@Database``

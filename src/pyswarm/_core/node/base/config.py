@@ -15,8 +15,8 @@ from pyswarm._core.agent import SavedTask
 from pyswarm._core.node.base.admission import AdmissionFunction
 from pyswarm.errors import Unavailable
 from pyswarm.model import Identity, NodeDescription, Swarm
-from pyswarm.model.limits import Limit
 from pyswarm.model.requests import RenewLock
+from pyswarm.model.rules.limits import Limit
 from pyswarm.model.session import ManagerAddress
 from pyswarm.model.states import Availability
 from pyswarm.raft import Entry, HardState, RaftConfig, Snapshot

@@ -7,7 +7,7 @@ from typing import Any
 from pyswarm._base.machine import Effect
 from pyswarm._core.node.base.effects import Observed, Reply, SendTo
 from pyswarm.errors import SwarmError
-from pyswarm.model.limits import Limit
+from pyswarm.model.rules.limits import Limit
 from pyswarm.model.session import Assignments
 
 TASKS_PER_STEP = 256

@@ -14,8 +14,8 @@ from pyswarm._base.steps import STEP_OBJECTS, Steps, batches, select
 from pyswarm._core.node.coordination.objects import find_object, is_exact, objects_of, stored_name
 from pyswarm._core.store import Store, Transaction
 from pyswarm.model import Resource
-from pyswarm.model.object_filter import EVERYTHING, ObjectFilter
-from pyswarm.model.object_names import name_key
+from pyswarm.model.custom_objects.object_filter import EVERYTHING, ObjectFilter
+from pyswarm.model.custom_objects.object_names import name_key
 
 if TYPE_CHECKING:
     from pyswarm._core.node.coordination.access import Access

@@ -38,24 +38,15 @@ from pyswarm.model.custom_objects.kinds import (
     check_kind as check_kind,
 )
 from pyswarm.model.custom_objects.known_fields import can_replace
-from pyswarm.model.format_gates import OBJECTS_FORMAT
-from pyswarm.model.formats import check_within, within
-from pyswarm.model.limits import (
-    LOCK_NAME_CHARACTERS,
-    NAME_CHARACTERS,
-    OBJECT_BYTES,
-    OBJECT_SECONDS,
-    STATUS_BYTES,
-    check_spec,
-    check_ttl,
-)
-from pyswarm.model.object_names import (
+from pyswarm.model.custom_objects.object_names import (
     full_name,
     name_key,
     name_of,
     shown_name,
     stored_name as stored_name,
 )
+from pyswarm.model.encoding.format_gates import OBJECTS_FORMAT
+from pyswarm.model.encoding.formats import check_within, within
 from pyswarm.model.requests import (
     PERMANENT,
     CreateObject,
@@ -67,6 +58,15 @@ from pyswarm.model.requests import (
     SetFinalizer,
     Together,
     UpdateObject,
+)
+from pyswarm.model.rules.limits import (
+    LOCK_NAME_CHARACTERS,
+    NAME_CHARACTERS,
+    OBJECT_BYTES,
+    OBJECT_SECONDS,
+    STATUS_BYTES,
+    check_spec,
+    check_ttl,
 )
 
 if TYPE_CHECKING:  # clients use this module's checks, and must not load the scheduler

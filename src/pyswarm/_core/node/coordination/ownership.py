@@ -15,9 +15,9 @@ from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.indexes import OWNABLE_KINDS
 from pyswarm.errors import NotFound
 from pyswarm.model import GlobalJob, ReplicatedJob, Resource, replace
-from pyswarm.model.code import has_code
-from pyswarm.model.format_gates import OBJECTS_FORMAT
+from pyswarm.model.encoding.format_gates import OBJECTS_FORMAT
 from pyswarm.model.requests import CreateService, RequestScope
+from pyswarm.model.settings.code import has_code
 
 
 def adopt(tx: Transaction, mark: int, scope: RequestScope) -> None:

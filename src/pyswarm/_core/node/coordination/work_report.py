@@ -18,8 +18,8 @@ from pyswarm._core.node.coordination.work_records import FAILURE_CHARACTERS_MAX,
 from pyswarm._core.orchestrator.autoscale import AUTOSCALE_LOCK_PREFIX
 from pyswarm._core.store import Reader, Store
 from pyswarm.model import Lock, Resource
-from pyswarm.model.limits import truncated
-from pyswarm.model.problems import Finding
+from pyswarm.model.rules.limits import truncated
+from pyswarm.model.rules.problems import Finding
 from pyswarm.model.work import WHOLE, WorkFailure, WorkRecord
 
 FAILING_COUNT, FAILING_S = 3, 5.0

@@ -15,7 +15,7 @@ from pyswarm.model.requests import (
     RemoveResource,
     UpdateResource,
 )
-from pyswarm.model.validate import validate_name
+from pyswarm.model.rules.validate import validate_name
 
 RESOURCES_NAMED_MAX = 10
 """How many resources an error names: Swarm's own limit, which keeps the message readable."""

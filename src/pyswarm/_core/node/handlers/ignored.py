@@ -30,11 +30,11 @@ from pyswarm.model import (
     Service,
     ServiceSpec,
 )
-from pyswarm.model.label_settings import HOST_PROXY_LABEL, PROXY_LABEL
-from pyswarm.model.probes import has_health_check
 from pyswarm.model.resources import NANO
+from pyswarm.model.rules.validate import is_ip_address
+from pyswarm.model.settings.label_settings import HOST_PROXY_LABEL, PROXY_LABEL
+from pyswarm.model.settings.probes import has_health_check
 from pyswarm.model.specs import total_completions
-from pyswarm.model.validate import is_ip_address
 from pyswarm.scheduler.matching.shape import level_of
 
 IMPLAUSIBLE_S = 10**8  # more than three years, but only 100 ms in Docker's nanoseconds

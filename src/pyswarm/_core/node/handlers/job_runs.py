@@ -34,16 +34,11 @@ from pyswarm._core.orchestrator.task import tasks_of_slot
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import FailedPrecondition, InvalidArgument
 from pyswarm.model import JobStatus, ReplicatedJob, Service, ServiceSpec, Task, TaskState, replace
-from pyswarm.model.change import changed
-from pyswarm.model.code import code_digest, is_part, parts_of
-from pyswarm.model.format_gates import RUNS_FORMAT
-from pyswarm.model.formats import within
-from pyswarm.model.functions import items_of
+from pyswarm.model.encoding.format_gates import RUNS_FORMAT
+from pyswarm.model.encoding.formats import within
 from pyswarm.model.images import ImageReference
-from pyswarm.model.label_settings import schedule_of
-from pyswarm.model.limits import check_spec
+from pyswarm.model.keywords.change import changed
 from pyswarm.model.objects import run_spec
-from pyswarm.model.references import with_container
 from pyswarm.model.requests import (
     CreateService,
     RetryJob,
@@ -53,7 +48,12 @@ from pyswarm.model.requests import (
     Together,
     UpdateService,
 )
-from pyswarm.model.results import check_result_limit, result_limit
+from pyswarm.model.rules.limits import check_spec
+from pyswarm.model.settings.code import code_digest, is_part, parts_of
+from pyswarm.model.settings.functions import items_of
+from pyswarm.model.settings.label_settings import schedule_of
+from pyswarm.model.settings.references import with_container
+from pyswarm.model.settings.results import check_result_limit, result_limit
 from pyswarm.model.specs import total_completions
 
 FORCE_HINT = "update it with force=True to start a new run"

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from pyswarm._core.orchestrator.fit import meets_constraints
 from pyswarm.model import Node, ServiceSpec
-from pyswarm.model.policies import policy_of
+from pyswarm.model.settings.policies import policy_of
 from pyswarm.scheduler.matching.constraint import NODE_LABELS, parse_all
 from pyswarm.scheduler.matching.shape import Level, levels_of
 

@@ -27,10 +27,10 @@ from pyswarm.errors import (
 from pyswarm.ipam import Subnet
 from pyswarm.ipam.cidr import check_ipam_config
 from pyswarm.model import IPAMConfig, IPAMOptions, Network, NetworkSpec, replace
-from pyswarm.model.limits import check_spec
 from pyswarm.model.objects import PREDEFINED_LABEL
 from pyswarm.model.requests import AssignSubnets, CreateNetwork, RemoveNetwork, SubnetsReleased
-from pyswarm.model.validate import validate_name
+from pyswarm.model.rules.limits import check_spec
+from pyswarm.model.rules.validate import validate_name
 
 PREDEFINED = ("bridge", "host")
 INGRESS = "ingress"

@@ -19,7 +19,6 @@ from pyswarm._core.store import Transaction
 from pyswarm._core.store.reader import free_id
 from pyswarm.errors import AlreadyExists, InvalidArgument, NotFound
 from pyswarm.model import Config, Secret, SecretSpec, replace
-from pyswarm.model.code import has_code
 from pyswarm.model.requests import (
     CreateConfig,
     CreateSecret,
@@ -28,6 +27,7 @@ from pyswarm.model.requests import (
     UpdateConfigMetadata,
     UpdateSecret,
 )
+from pyswarm.model.settings.code import has_code
 from pyswarm.secretstore import Kind
 from pyswarm.secretstore.rules import (
     already_exists_error,

@@ -16,9 +16,9 @@ import attrs
 from pyswarm._core.store import Reader
 from pyswarm.errors import AlreadyExists
 from pyswarm.model import Config, Predecessors, Secret, Service, ServiceSpec
-from pyswarm.model.change import REFERENCE_REMOVALS, edit_items
-from pyswarm.model.limits import recorded_names
-from pyswarm.model.references import (
+from pyswarm.model.keywords.change import REFERENCE_REMOVALS, edit_items
+from pyswarm.model.rules.limits import recorded_names
+from pyswarm.model.settings.references import (
     Reference,
     ReferenceParts,
     names_in,

@@ -14,8 +14,8 @@ import attrs
 from pyswarm.compose import Rules
 from pyswarm.errors import InvalidArgument, TemplateError
 from pyswarm.model import ContainerSpec, ServiceSpec
-from pyswarm.model.references import reference_parts, with_id_and_name, with_references
-from pyswarm.model.validate import spec_errors
+from pyswarm.model.rules.validate import spec_errors
+from pyswarm.model.settings.references import reference_parts, with_id_and_name, with_references
 from pyswarm.scheduler import Constraint
 from pyswarm.secretstore.rules import check_name, check_payload_size
 from pyswarm.templating import check as check_template

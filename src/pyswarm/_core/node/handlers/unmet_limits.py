@@ -7,11 +7,15 @@ from collections.abc import Iterator
 
 from pyswarm._core.orchestrator.fit import meets_constraints
 from pyswarm._core.store import Reader
-from pyswarm.model.budgets import max_unavailable, rollback_config
-from pyswarm.model.format_gates import STICKY_VOLUMES_FORMAT
-from pyswarm.model.local_volumes import describe_move, left_volume_warnings, named_local_volumes
+from pyswarm.model.encoding.format_gates import STICKY_VOLUMES_FORMAT
 from pyswarm.model.objects import Task
-from pyswarm.model.policies import STICKY_HINT, is_sticky_by_label, policy_of
+from pyswarm.model.settings.budgets import max_unavailable, rollback_config
+from pyswarm.model.settings.local_volumes import (
+    describe_move,
+    left_volume_warnings,
+    named_local_volumes,
+)
+from pyswarm.model.settings.policies import STICKY_HINT, is_sticky_by_label, policy_of
 from pyswarm.model.specs import Replicated, ServiceSpec, UpdateConfig
 from pyswarm.model.states import TaskState, UpdateOrder
 

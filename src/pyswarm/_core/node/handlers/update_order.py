@@ -20,8 +20,8 @@ from pyswarm.model import (
     UpdateOrder,
     replace,
 )
-from pyswarm.model.budgets import rollback_config
-from pyswarm.model.host_ports import fixed_host_ports
+from pyswarm.model.settings.budgets import rollback_config
+from pyswarm.model.settings.host_ports import fixed_host_ports
 from pyswarm.model.specs import UpdateConfig
 
 

@@ -15,7 +15,7 @@ from pyswarm._core.store.reader import free_id
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from pyswarm.model import TaskState, Volume, VolumeSpec, replace
 from pyswarm.model.requests import CreateVolume, RemoveVolume, UpdateVolume
-from pyswarm.model.validate import validate_name
+from pyswarm.model.rules.validate import validate_name
 
 
 def create_volume(tx: Transaction, request: CreateVolume, context: Context) -> Volume:

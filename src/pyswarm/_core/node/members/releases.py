@@ -20,7 +20,7 @@ from pyswarm._core.store import Store
 from pyswarm._core.store.entry import stated_format
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Node, NodeState
-from pyswarm.model.formats import OLDEST_FORMAT, format_of
+from pyswarm.model.encoding.formats import OLDEST_FORMAT, format_of
 from pyswarm.raft import Entry, EntryKind, Snapshot
 from pyswarm.raft.snapshot import unpack_slices
 

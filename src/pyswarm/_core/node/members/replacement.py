@@ -23,8 +23,8 @@ from pyswarm._core.node.members.membership import node_of_member
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import Unavailable
 from pyswarm.model import Node, NodeState, Role, replace
-from pyswarm.model.replicas import is_replica
 from pyswarm.model.requests import JoinNode, Request, UpdateNode
+from pyswarm.model.settings.replicas import is_replica
 from pyswarm.raft import Probe, Replica
 
 

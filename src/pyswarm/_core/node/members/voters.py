@@ -2,8 +2,8 @@
 
 Every replica is a manager with a copy of the state. ``managers`` of them vote, and the others are
 *spares*: Raft learners that can take a vote at once. Each replica reports its policy
-(:mod:`pyswarm.model.replicas`). An *elastic* replica is one that may leave permanently. The leader
-applies these rules, one membership change at a time:
+(:mod:`pyswarm.model.settings.replicas`). An *elastic* replica is one that may leave permanently.
+The leader applies these rules, one membership change at a time:
 
 1. A voter that has failed gives its vote to a spare. It has failed if it is silent, or if it
    answers but stores no entries, as with a full disk. If it recovers, it is a spare itself, so a
@@ -27,7 +27,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 import attrs
 
 from pyswarm.model import Node, NodeState
-from pyswarm.model.replicas import ReplicaPolicy, has_stopped, replica_policy
+from pyswarm.model.settings.replicas import ReplicaPolicy, has_stopped, replica_policy
 from pyswarm.raft import DemoteMember, PromoteMember, Replica, Status
 
 REPLACE_AFTER_S = 4.0

@@ -16,7 +16,7 @@ from pyswarm._core.orchestrator.runs import SlotState, slot_state
 from pyswarm._core.orchestrator.task import tasks_of_slot
 from pyswarm._core.store import Store
 from pyswarm.model import ReplicatedJob, Service, Task, TaskState
-from pyswarm.model.results import Ended, Position
+from pyswarm.model.settings.results import Ended, Position
 
 
 def ended_indexes(

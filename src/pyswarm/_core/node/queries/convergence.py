@@ -67,11 +67,11 @@ from pyswarm.model import (
     TaskState,
     UpdateOrder,
 )
-from pyswarm.model.backoff import ended_by_itself, exited_early
-from pyswarm.model.causes import StatusCause, split_note, status_cause
-from pyswarm.model.draining import is_graceful
-from pyswarm.model.mistakes import Mistake
 from pyswarm.model.replace import replace
+from pyswarm.model.rules.backoff import ended_by_itself, exited_early
+from pyswarm.model.rules.causes import StatusCause, split_note, status_cause
+from pyswarm.model.rules.mistakes import Mistake
+from pyswarm.model.settings.draining import is_graceful
 from pyswarm.model.strings import abridged
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.explain import Explanation

@@ -22,11 +22,11 @@ from pyswarm._core.orchestrator.place import Placer
 from pyswarm._core.orchestrator.task import is_wanted, may_hold_node
 from pyswarm._core.store import Reader
 from pyswarm.model import Network, Service, Task, TaskState
-from pyswarm.model.backoff import retry_note
-from pyswarm.model.local_volumes import left_volume_warnings
-from pyswarm.model.node_addresses import PORT_LABEL_PREFIX
-from pyswarm.model.pulls import awaits_image
+from pyswarm.model.rules.backoff import retry_note
 from pyswarm.model.session import NO_OVERLAY_LABEL
+from pyswarm.model.settings.local_volumes import left_volume_warnings
+from pyswarm.model.settings.node_addresses import PORT_LABEL_PREFIX
+from pyswarm.model.settings.pulls import awaits_image
 from pyswarm.model.strings import abridged
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.explain import Explainer, Explanation, Explanations

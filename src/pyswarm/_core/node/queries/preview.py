@@ -42,7 +42,7 @@ from pyswarm._core.store.view import workload_size
 from pyswarm.errors import Internal
 from pyswarm.model import NodeState, Replicated, Role, Service, Task, TaskState, TaskStatus, replace
 from pyswarm.model.objects import KINDS, Node
-from pyswarm.model.pulls import awaits_image
+from pyswarm.model.settings.pulls import awaits_image
 from pyswarm.model.specs import ReplicatedJob
 from pyswarm.model.strings import quantity
 from pyswarm.scheduler import Scheduler

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from pyswarm._base.steps import Steps
 from pyswarm._core.orchestrator.diagnosis import node_problem
-from pyswarm.model.replicas import replica_policy
+from pyswarm.model.settings.replicas import replica_policy
 
 if TYPE_CHECKING:
     from pyswarm._core.store import Commit, Store

@@ -18,8 +18,8 @@ from pyswarm._core.store import Change, Store, Transaction
 from pyswarm._core.store.sizes import STATE_SIZES, replicas_size
 from pyswarm.errors import ResourceExhausted
 from pyswarm.model.custom_objects.kinds import RESERVED_PREFIX
-from pyswarm.model.limits import MIB
-from pyswarm.model.problems import KINDS
+from pyswarm.model.rules.limits import MIB
+from pyswarm.model.rules.problems import KINDS
 
 DEFAULT_BYTES = 512 * MIB
 """A manager needs up to five times the state's size, for its log and its snapshots."""

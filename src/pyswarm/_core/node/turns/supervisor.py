@@ -35,7 +35,7 @@ from pyswarm._core.orchestrator.update import AdmitRollback
 from pyswarm._core.store import Change, Store, Transaction, expire_requests
 from pyswarm.errors import Internal
 from pyswarm.model import replace
-from pyswarm.model.limits import Limit
+from pyswarm.model.rules.limits import Limit
 from pyswarm.raft.config import ENTRY_BYTES_MAX
 from pyswarm.scheduler.policy import MakeScheduler
 

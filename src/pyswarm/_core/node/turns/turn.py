@@ -27,7 +27,7 @@ from pyswarm._core.store import Reader, Store, Transaction
 from pyswarm._core.store.transaction import Savepoint
 from pyswarm.errors import Internal, SwarmError, Unavailable, from_wire
 from pyswarm.model import RequestRecord
-from pyswarm.model.limits import REQUEST_BYTES, invalid_string, truncated
+from pyswarm.model.rules.limits import REQUEST_BYTES, invalid_string, truncated
 
 TURN_BYTES_MAX = 1024 * 1024
 """The budget in bytes of a turn's requests. The reconcilers have a separate budget of the same

@@ -16,7 +16,7 @@ import attrs
 import trio
 
 from pyswarm._io.host import open_files
-from pyswarm.model.limits import Limit, Observe
+from pyswarm.model.rules.limits import Limit, Observe
 
 FORWARDED = Limit(
     "DNS queries that a node forwards at once", 1024, "check that the upstream DNS servers answer"

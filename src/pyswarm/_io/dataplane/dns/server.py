@@ -29,7 +29,7 @@ from pyswarm._io.dataplane.dns.messages import TCP_BYTES_MAX, DnsError, DnsQuest
 from pyswarm._io.dataplane.dns.places import FORWARDED, Places, Pool
 from pyswarm._io.host import fork
 from pyswarm._io.net.datagrams import enlarge_receive_buffer
-from pyswarm.model.limits import Limit, Observe
+from pyswarm.model.rules.limits import Limit, Observe
 
 OPEN_QUERIES = Limit(
     "unanswered DNS queries of a task", 2048, "check that the upstream DNS servers answer"

@@ -22,7 +22,7 @@ from typing import Any
 from pyswarm._io.clock import monotonic
 from pyswarm._io.dataplane.mesh.pipe import Pipe
 from pyswarm._io.host import open_files
-from pyswarm.model.limits import MIB, Limit
+from pyswarm.model.rules.limits import MIB, Limit
 
 logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 

@@ -60,12 +60,12 @@ from pyswarm._io.net.addresses import is_local_address, source_host, split
 from pyswarm._io.net.channel import Channel
 from pyswarm.errors import SwarmError, TaskRejected, Unavailable
 from pyswarm.model import PortConfig, PublishMode, Task, TaskState
-from pyswarm.model.host_ports import published_for
-from pyswarm.model.limits import Limit
-from pyswarm.model.node_addresses import publish_addr_of
+from pyswarm.model.rules.limits import Limit
+from pyswarm.model.rules.stopping import WITHDRAWAL_S
 from pyswarm.model.session import Traffic, is_loopback
+from pyswarm.model.settings.host_ports import published_for
+from pyswarm.model.settings.node_addresses import publish_addr_of
 from pyswarm.model.states import Protocol as Transport
-from pyswarm.model.stopping import WITHDRAWAL_S
 
 logger: logging.Logger = logging.getLogger("pyswarm.mesh")
 

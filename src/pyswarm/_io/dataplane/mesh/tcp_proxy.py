@@ -24,7 +24,7 @@ from pyswarm._io.dataplane.mesh.sockets import (
 from pyswarm._io.dataplane.mesh.task_search import TaskSearch
 from pyswarm._io.dataplane.mesh.tunnel import StreamRequest
 from pyswarm._io.host import fork, open_files
-from pyswarm.model.limits import Limit
+from pyswarm.model.rules.limits import Limit
 
 ACCEPTS_PER_EVENT = 64  # clients accepted before other sockets get their turn
 

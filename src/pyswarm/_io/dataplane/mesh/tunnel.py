@@ -31,7 +31,7 @@ from pyswarm._io.dataplane.mesh.loop import IN, OUT, PollLoop
 from pyswarm._io.dataplane.mesh.relay import Bytes, RelayEnd
 from pyswarm._io.dataplane.mesh.sockets import disable_buffering, keep_alive
 from pyswarm._io.net.channel import RECORD_BYTES, Channel
-from pyswarm.model.limits import MIB, Limit
+from pyswarm.model.rules.limits import MIB, Limit
 
 HEAD = struct.Struct(">II")
 NUMBER_MAX, LENGTH_MAX = 2**32 - 1, 2**24 - 1

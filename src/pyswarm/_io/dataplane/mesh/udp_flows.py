@@ -23,7 +23,7 @@ from pyswarm._io.dataplane.mesh.sockets import SocketAddress, open_socket
 from pyswarm._io.dataplane.mesh.tunnel import TunnelStream
 from pyswarm._io.host import open_files
 from pyswarm._io.net.datagrams import enlarge_receive_buffer
-from pyswarm.model.limits import Limit
+from pyswarm.model.rules.limits import Limit
 
 FLOWS = Limit(
     "UDP flows of a node",

@@ -24,7 +24,7 @@ from pyswarm._io.dataplane.mesh.task_search import TaskSearch
 from pyswarm._io.dataplane.mesh.tunnel import StreamRequest, TunnelStream
 from pyswarm._io.dataplane.mesh.udp_flows import DATAGRAMS_PER_EVENT, Close, Send
 from pyswarm._io.net.datagrams import enlarge_receive_buffer
-from pyswarm.model.limits import MIB, Limit
+from pyswarm.model.rules.limits import MIB, Limit
 
 WAITING = Limit(
     "UDP clients of a port that wait for a task", 256, "check that the service has a healthy task"

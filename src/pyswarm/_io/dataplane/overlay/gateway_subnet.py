@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Network
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.node_addresses import SITE_PREFIX
+from pyswarm.model.settings.node_addresses import SITE_PREFIX
 
 PREFIX = 20
 POOL_VARIABLE = "PYSWARM_GATEWAY_POOL"

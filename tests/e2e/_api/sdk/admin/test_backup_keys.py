@@ -15,7 +15,7 @@ from pyswarm._api.sdk.backends.local.restoring import summarize
 from pyswarm._core.backups import layout
 from pyswarm._io.net.shared_secret import derive_keys
 from pyswarm.errors import InvalidArgument, WrongSecret
-from pyswarm.model.auth import sealed_auth
+from pyswarm.model.settings.auth import sealed_auth
 from support.swarms import WAIT_S, executor, until
 
 OLD, NEW = "old" * 11, "new" * 11

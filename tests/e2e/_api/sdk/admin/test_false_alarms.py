@@ -27,7 +27,7 @@ from pyswarm._runtime.node_disk import HANG_CHECKS, open_disk
 from pyswarm._runtime.self_check import REPORT_AFTER_S
 from pyswarm.executors import ProcessExecutor
 from pyswarm.model import Node, replace
-from pyswarm.model.formats import FORMAT, FORMAT_LABEL
+from pyswarm.model.encoding.formats import FORMAT, FORMAT_LABEL
 from pyswarm.testing import LocalSwarm
 from support.fake_engine import Engines, Reply
 from support.format_versions import found_swarms_in

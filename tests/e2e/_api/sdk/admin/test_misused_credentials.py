@@ -8,8 +8,8 @@ from pyswarm._api.control import guard
 from pyswarm._api.control.frames import Op
 from pyswarm._core.node.coordination import access
 from pyswarm._runtime.relay import FromTask
-from pyswarm.model.limits import Limit
 from pyswarm.model.requests import RequestScope
+from pyswarm.model.rules.limits import Limit
 from pyswarm.testing import LocalSwarm
 from support.credentials import (
     REPORTS,

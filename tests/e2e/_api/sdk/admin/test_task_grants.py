@@ -10,8 +10,8 @@ from pyswarm import Cluster, Grants, InvalidArgument, PermissionDenied, blocking
 from pyswarm._api.control.frames import Frames
 from pyswarm._core.docker_api.convert.services import show_service_spec
 from pyswarm.compose import load_stack
-from pyswarm.model.change import changed
-from pyswarm.model.grants import parse_grants
+from pyswarm.model.keywords.change import changed
+from pyswarm.model.settings.grants import parse_grants
 from pyswarm.testing import LocalSwarm
 
 

@@ -10,7 +10,7 @@ from pyswarm import Grants, InvalidArgument
 from pyswarm._api.control.frames import Op
 from pyswarm._api.sdk.object_requests import ObjectRequests
 from pyswarm._core.store import indexes
-from pyswarm.model.object_filter import ObjectFilter
+from pyswarm.model.custom_objects.object_filter import ObjectFilter
 from support.calling_styles import caller as caller, done, entered, first
 from support.credentials import Report, limited_to, manager, send
 from support.held_objects import Mailbox

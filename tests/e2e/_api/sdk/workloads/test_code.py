@@ -25,7 +25,7 @@ from pyswarm import (
     blocking,
 )
 from pyswarm.cli.commands import pyswarm as command
-from pyswarm.model.code import PART_BYTES
+from pyswarm.model.settings.code import PART_BYTES
 from support.code_archives import INVALID, as_code
 from support.swarms import WAIT_S, free_ports
 

@@ -37,7 +37,7 @@ from pyswarm._api.sdk.workloads import code as uploads, code_files
 from pyswarm._api.web.details import service_details
 from pyswarm._core.orchestrator import replicated
 from pyswarm.executors.code import checked_archive
-from pyswarm.model.code import parts_of
+from pyswarm.model.settings.code import parts_of
 from support.swarms import IMAGES
 
 pytestmark = pytest.mark.long

@@ -4,9 +4,9 @@ import pytest
 
 from pyswarm.ipam import AddressPool
 from pyswarm.model import IPAMOptions
-from pyswarm.model.format_gates import LARGE_SUBNETS_FORMAT
+from pyswarm.model.encoding.format_gates import LARGE_SUBNETS_FORMAT
 from pyswarm.model.labels import NAMESPACE
-from pyswarm.model.loopback import loopback_of
+from pyswarm.model.settings.loopback import loopback_of
 from pyswarm.testing import LocalSwarm, placement
 from support.format_versions import found_swarms_in
 

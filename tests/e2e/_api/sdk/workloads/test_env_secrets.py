@@ -13,7 +13,7 @@ from pyswarm._api.web.details import service_details
 from pyswarm.compose import export_stack
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.model import service_spec
-from pyswarm.model.differences import differences
+from pyswarm.model.rules.differences import differences
 from pyswarm.testing import LocalSwarm
 
 VALUE = "tulip-{{.Task.ID}}-$HOME"

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from pyswarm import CallableExecutor, FailedPrecondition, InvalidArgument, service_spec
-from pyswarm.model.change import changed
+from pyswarm.model.keywords.change import changed
 from pyswarm.testing import LocalSwarm
 
 PLUGIN = {"name": "sshfs", "remote": "registry.example/sshfs"}

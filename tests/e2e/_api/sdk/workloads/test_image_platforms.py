@@ -8,8 +8,8 @@ import pytest
 from pyswarm import ResolvedImage
 from pyswarm.errors import FailedPrecondition, NotFound
 from pyswarm.model import Platform
-from pyswarm.model.references import with_container
 from pyswarm.model.requests import UpdateService
+from pyswarm.model.settings.references import with_container
 from support.swarms import one_node
 
 TAGS = {"arm": ["arm64"], "intel": ["amd64"], "both": ["amd64", "arm64"]}

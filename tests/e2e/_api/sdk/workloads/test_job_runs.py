@@ -5,7 +5,7 @@ import trio
 
 from pyswarm import Converged, Failed
 from pyswarm.errors import FailedPrecondition, InvalidArgument, UnknownKeyword
-from pyswarm.model import schedule
+from pyswarm.model.settings import schedule
 from support.job_swarms import ON_WORKERS, job_swarm
 
 QUICK = {"env": {"SECONDS": "1"}}

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from pyswarm import Blocked, Drain, FailedPrecondition, service_spec
-from pyswarm.model.format_gates import STICKY_VOLUMES_FORMAT
+from pyswarm.model.encoding.format_gates import STICKY_VOLUMES_FORMAT
 from pyswarm.testing import LocalSwarm, placement
 from support.format_versions import found_swarms_in
 

@@ -21,7 +21,7 @@ from pyswarm._runtime.plugins.secret_drivers import DriverRequest
 from pyswarm.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.executors import CallableExecutor, ProcessExecutor
 from pyswarm.model import TaskState, UpdateState
-from pyswarm.model.change import changed
+from pyswarm.model.keywords.change import changed
 from pyswarm.testing import LocalSwarm
 from support.swarms import IMAGES, WAIT_S, one_node, until
 

@@ -7,7 +7,7 @@ from pyswarm._core.node.coordination import expiry
 from pyswarm._core.node.coordination.expiry import EXPIRIES_PER_TURN, ExpiryTimers
 from pyswarm._core.store import Store
 from pyswarm.model import Lock, Resource, ResourceSpec, Swarm, replace
-from pyswarm.model.formats import FORMAT
+from pyswarm.model.encoding.formats import FORMAT
 
 WHY = Reason("test")
 STAMP = 1000.0

@@ -11,7 +11,7 @@ from pyswarm._core.node.coordination.locks import acquire_lock, expire_lock, que
 from pyswarm._core.orchestrator.leases import Leases
 from pyswarm._core.store import Store
 from pyswarm.model import Swarm
-from pyswarm.model.formats import FORMAT
+from pyswarm.model.encoding.formats import FORMAT
 from pyswarm.model.requests import AcquireLock, ReleaseLock
 
 NOW = 1_700_000_000.0

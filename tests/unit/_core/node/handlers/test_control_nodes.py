@@ -31,7 +31,7 @@ from pyswarm.model import (
     TaskState,
     TaskStatus,
 )
-from pyswarm.model.formats import FORMAT_LABEL, introduced
+from pyswarm.model.encoding.formats import FORMAT_LABEL, introduced
 from pyswarm.model.requests import (
     JoinNode,
     LeaveNode,

@@ -3,7 +3,7 @@
 import pytest
 
 from pyswarm.model import UpdateState, UpdateStatus, replace, service_spec
-from pyswarm.model.change import changed
+from pyswarm.model.keywords.change import changed
 from pyswarm.model.requests import CreateService, UpdateService
 from support.control_harness import ControlHarness
 from unit._core.docker_api.in_memory_api import InMemoryApi

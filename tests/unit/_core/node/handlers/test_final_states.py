@@ -5,7 +5,7 @@ import pytest
 from pyswarm import TaskState, service_spec
 from pyswarm._core.node.handlers.nodes import record_status
 from pyswarm.model import Task, TaskStatus
-from pyswarm.model.stored_texts import NODE_RESTARTED
+from pyswarm.model.rules.stored_texts import NODE_RESTARTED
 from support.stored_state import State
 
 

@@ -10,8 +10,8 @@ from pyswarm._api.control.format_12 import keywords_to_server
 from pyswarm._core.node.handlers.job_runs import for_format_12
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import ReplicatedJob, service_spec
-from pyswarm.model.change import changed
-from pyswarm.model.formats import within
+from pyswarm.model.encoding.formats import within
+from pyswarm.model.keywords.change import changed
 from pyswarm.model.requests import (
     CreateService,
     RollBackService,

@@ -6,7 +6,7 @@ import pytest
 
 from pyswarm.errors import InvalidArgument, OutOfSequence
 from pyswarm.model import ContainerSpec, SecretReference, SecretSpec, ServiceSpec, TaskSpec
-from pyswarm.model.formats import FORMAT
+from pyswarm.model.encoding.formats import FORMAT
 from pyswarm.model.requests import (
     CreateSecret,
     CreateService,

@@ -8,7 +8,7 @@ import pytest
 
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Availability, Service, Task, UpdateOrder, replace, service_spec
-from pyswarm.model.change import changed
+from pyswarm.model.keywords.change import changed
 from pyswarm.model.requests import CreateService, RollBackService, UpdateService
 from support.control_harness import ControlHarness
 

@@ -17,9 +17,9 @@ from pyswarm._core.replicas.startup import Arguments, Resume, Startup
 from pyswarm._core.replicas.supervisor import Supervisor
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import NodeState, Role
-from pyswarm.model.formats import FORMAT_LABEL, OLDEST_FORMAT
-from pyswarm.model.replicas import ReplicaPolicy
+from pyswarm.model.encoding.formats import FORMAT_LABEL, OLDEST_FORMAT
 from pyswarm.model.session import OpenSession, SessionOpened
+from pyswarm.model.settings.replicas import ReplicaPolicy
 from support import stepped_cluster
 from support.stepped_cluster import SteppedCluster
 

@@ -7,7 +7,7 @@ import pytest
 from pyswarm._base.machine import Reason
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Global, Role, Service, replace
-from pyswarm.model.formats import FORMAT
+from pyswarm.model.encoding.formats import FORMAT
 from pyswarm.model.requests import CreateService, UpdateNode
 from support import stepped_cluster
 from support.format_versions import SPEC, Versions, signals, versions as versions

@@ -11,9 +11,9 @@ from pyswarm._core.node.base.messages import RaftPacket
 from pyswarm._core.node.members.voters import REPLACE_AFTER_S
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import Role, replace, service_spec
-from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy
 from pyswarm.model.requests import CreateService, LeaveNode, UpdateNode
 from pyswarm.model.session import SessionRefused
+from pyswarm.model.settings.replicas import REPLICA_LABEL, ReplicaPolicy
 from support import stepped_cluster
 from support.stepped_cluster import MANAGER_TOKEN, SteppedCluster
 

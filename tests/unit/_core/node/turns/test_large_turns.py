@@ -13,12 +13,10 @@ from pyswarm.model import (
     SecretSpec,
     TaskState,
     TaskStatus,
-    assignment_parts,
-    limits,
     replace,
     service_spec,
 )
-from pyswarm.model.references import with_container
+from pyswarm.model.encoding import assignment_parts
 from pyswarm.model.requests import (
     CreateSecret,
     CreateService,
@@ -26,7 +24,9 @@ from pyswarm.model.requests import (
     Together,
     UpdateService,
 )
+from pyswarm.model.rules import limits
 from pyswarm.model.session import Assignments, ReportStatus
+from pyswarm.model.settings.references import with_container
 from support.stepped_cluster import SteppedCluster
 
 MEGABYTE = {"A": "x" * 1_000_000}

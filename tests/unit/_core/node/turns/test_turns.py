@@ -14,7 +14,7 @@ from pyswarm._core.store import TURN_CHANGES_MAX, Transaction
 from pyswarm._core.store.records import REQUEST_SECONDS
 from pyswarm.errors import AlreadyExists, Internal, OutOfSequence, Unavailable
 from pyswarm.model import Availability, TaskState, replace, service_spec
-from pyswarm.model.formats import introduced
+from pyswarm.model.encoding.formats import introduced
 from pyswarm.model.requests import (
     CreateNetwork,
     CreateService,

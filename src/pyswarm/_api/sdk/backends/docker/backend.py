@@ -85,7 +85,6 @@ from pyswarm.model import (
     Swarm,
     TaskState,
 )
-from pyswarm.model.code import has_code
 from pyswarm.model.requests import (
     CreateConfig,
     CreateSecret,
@@ -97,6 +96,7 @@ from pyswarm.model.requests import (
     Together,
     UpdateService,
 )
+from pyswarm.model.settings.code import has_code
 from pyswarm.scheduler import Scheduler
 
 T = TypeVar("T")

@@ -24,7 +24,7 @@ from pyswarm.model import (
     Task,
     TaskState,
 )
-from pyswarm.model.backoff import ended_by_itself
+from pyswarm.model.rules.backoff import ended_by_itself
 
 ALLOCATION_S = 10.0
 """How long Docker's allocator may make no progress before its tasks count as blocked. It normally

@@ -46,8 +46,8 @@ from pyswarm._runtime.relay import RelayStream
 from pyswarm._runtime.tls.connection import HANDSHAKE_S, PeerConnection, PeerRefused
 from pyswarm._runtime.tls.endpoint import TlsEndpoint
 from pyswarm.errors import PermissionDenied, Unavailable, encode_error
-from pyswarm.model.grants import VIA_CREDENTIAL, VIA_TASK
-from pyswarm.model.limits import Limit
+from pyswarm.model.rules.limits import Limit
+from pyswarm.model.settings.grants import VIA_CREDENTIAL, VIA_TASK
 from pyswarm.secretstore.credential_keys import CredentialKeys
 
 CLIENTS_MAX = 1024  # the limit per replica; further clients go to another replica

@@ -76,7 +76,7 @@ from pyswarm.errors import (
     shown,
 )
 from pyswarm.model import Identity, Role, Swarm
-from pyswarm.model.replicas import REPLICA_LABEL, ReplicaPolicy, has_stopped
+from pyswarm.model.settings.replicas import REPLICA_LABEL, ReplicaPolicy, has_stopped
 from pyswarm.storage import FileDirectory, MemoryDirectory
 
 T = TypeVar("T")

@@ -19,7 +19,7 @@ from pyswarm._base.steps import Steps, compute
 from pyswarm._core.node.coordination import work_records
 from pyswarm._core.orchestrator.conditions import is_job
 from pyswarm.errors import exception_text
-from pyswarm.model.label_settings import SCHEDULE
+from pyswarm.model.settings.label_settings import SCHEDULE
 from pyswarm.model.strings import abridged
 
 if TYPE_CHECKING:

@@ -46,7 +46,7 @@ from pyswarm._runtime.relay import CHUNK_BYTES, Relay, RelayStream
 from pyswarm.errors import Cancelled, TaskRejected
 from pyswarm.executors.field_support import Support
 from pyswarm.model import Mount, MountType
-from pyswarm.model.limits import Limit
+from pyswarm.model.rules.limits import Limit
 from pyswarm.model.session import ManagerAddress
 
 T = TypeVar("T")

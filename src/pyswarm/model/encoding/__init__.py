@@ -1,0 +1,1 @@
+"""Internal: how values are stored, sent and shown, in each storage format."""

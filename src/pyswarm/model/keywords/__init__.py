@@ -1,0 +1,1 @@
+"""Internal: turns the keywords and strings that users write into specs."""

@@ -1,0 +1,1 @@
+"""Internal: limits, checks, and the facts that follow from stored values."""

@@ -1,0 +1,1 @@
+"""Internal: the settings that are encoded in labels and references, each with its rules."""
