@@ -50,7 +50,7 @@ settings.register_profile(
     derandomize=True,
     suppress_health_check=[HealthCheck.too_slow],
 )
-# `pytest --hypothesis-profile=search` draws others in every run; `tests/search.py` uses it.
+# `pytest --hypothesis-profile=search` draws others in every run; `campaigns/search.py` uses it.
 settings.register_profile("search", parent=settings.get_profile("normal"), derandomize=False)
 settings.load_profile("normal")
 

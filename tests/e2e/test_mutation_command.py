@@ -11,7 +11,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from mutation.__main__ import parse_arguments
+from campaigns.mutation.__main__ import parse_arguments
 
 pytestmark = [
     pytest.mark.long,
@@ -93,7 +93,7 @@ def mutate(project, *options):
     """Return the exit status, the output, and the verdict on each mutant by its text."""
     paths = ["--sources", "src", "--tests", "tests"]
     done = subprocess.run(
-        [sys.executable, "-m", "mutation", "--verbose", *paths, *options],
+        [sys.executable, "-m", "campaigns.mutation", "--verbose", *paths, *options],
         cwd=project,
         env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[1])},
         stdout=subprocess.PIPE,
@@ -192,7 +192,7 @@ def test_an_interrupted_run_leaves_no_process_and_no_file(project, kill, number)
     test = f"import os, time\ndef test_slow():\n    os.mkdir({str(began)!r})\n    time.sleep(90)\n"
     (project / "tests/test_bank.py").write_text(test)
     with subprocess.Popen(
-        [sys.executable, "-m", "mutation", "--sources", "src", "--tests", "tests"],
+        [sys.executable, "-m", "campaigns.mutation", "--sources", "src", "--tests", "tests"],
         cwd=project,
         env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[1]), "TMPDIR": str(temporary)},
         stderr=subprocess.PIPE,

@@ -1,4 +1,4 @@
-"""``tests/search.py`` finds failures that the fixed seeds miss, and shows how to repeat them."""
+"""``tests/campaigns/search.py`` finds what the fixed seeds miss, and shows how to repeat it."""
 
 from __future__ import annotations
 
@@ -45,7 +45,8 @@ def test_each_failure_has_its_smallest_example_and_can_be_repeated(
     (tmp_path / "pytest.ini").write_text("[pytest]\n")
     (tmp_path / "tests" / "test_planted.py").write_text(TESTS)
     copy_setup(tmp_path / "tests")
-    script = shutil.copy(ROOT / "tests" / "search.py", tmp_path / "tests")
+    (campaigns := tmp_path / "tests" / "campaigns").mkdir()
+    script = shutil.copy(ROOT / "tests" / "campaigns" / "search.py", campaigns)
     monkeypatch.setattr(sys, "argv", [script, "tests", "--seed", "1", "--times", "1", "--json"])
     with pytest.raises(SystemExit) as ended:
         runpy.run_path(script, run_name="__main__")

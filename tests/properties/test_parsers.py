@@ -1,7 +1,7 @@
 """Every parser of external input accepts it or rejects it with its own error.
 
 Hypothesis corrupts valid inputs, because random bytes rarely pass the first check. For long runs:
-``PYTHONPATH=tests python -m fuzz``.
+``PYTHONPATH=tests python -m campaigns.fuzz``.
 """
 
 from __future__ import annotations

@@ -7,10 +7,10 @@ from itertools import pairwise
 
 import pytest
 
-from outages.application import first_value
-from outages.checks import violations
-from outages.history import History
-from outages.virtual import run_virtually
+from campaigns.outages.application import first_value
+from campaigns.outages.checks import violations
+from campaigns.outages.history import History
+from campaigns.outages.virtual import run_virtually
 from pyswarm._runtime import node_calls
 
 pytestmark = pytest.mark.long

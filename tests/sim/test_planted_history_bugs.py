@@ -2,7 +2,7 @@
 
 import pytest
 
-from planted import HISTORY_BUGS, check
+from campaigns.planted import HISTORY_BUGS, check
 
 pytestmark = pytest.mark.long
 

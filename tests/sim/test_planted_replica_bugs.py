@@ -2,7 +2,7 @@
 
 import pytest
 
-from planted import REPLICA_BUGS, check
+from campaigns.planted import REPLICA_BUGS, check
 
 pytestmark = pytest.mark.long
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.model.settings.replicas import ReplicaPolicy
-from unfair_histories import (
+from campaigns.unfair_histories import (
     InterruptedStart,
     OldDisks,
     Replacement,
@@ -14,6 +13,7 @@ from unfair_histories import (
     scenarios,
     violations,
 )
+from pyswarm.model.settings.replicas import ReplicaPolicy
 
 pytestmark = pytest.mark.long
 

@@ -1,8 +1,8 @@
-"""Random faults find the bugs of ``tests/application_bugs``, and spare the correct versions."""
+"""Random faults find the bugs of ``campaigns.application_bugs``, and spare the correct versions."""
 
 import pytest
 
-from application_bugs import APPLICATIONS, violation
+from campaigns.application_bugs import APPLICATIONS, violation
 
 pytestmark = [pytest.mark.release, pytest.mark.computes]
 

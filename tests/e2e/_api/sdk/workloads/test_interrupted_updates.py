@@ -5,14 +5,14 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from update_table.world import open_world
+from campaigns.update_table.world import open_world
 
 ON_WORKERS = {"image": "app", "constraints": ["node.role==worker"]}
 
 
 @pytest.fixture(autouse=True)
 def crash_late(monkeypatch):
-    monkeypatch.setattr("update_table.world.CRASH_S", 25)
+    monkeypatch.setattr("campaigns.update_table.world.CRASH_S", 25)
 
 
 @asynccontextmanager

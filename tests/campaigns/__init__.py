@@ -1,0 +1,1 @@
+"""Searches for faults that have their own commands; see ``tests/README.md``."""
