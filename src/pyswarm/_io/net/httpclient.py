@@ -30,7 +30,7 @@ class HttpReply:
 
     status: int
     headers: Mapping[str, str]
-    """The headers by lower-case name; the values of a repeated name are joined with commas."""
+    """The headers by lower-case name; a repeated one has its last value, or all its challenges."""
     _connection: h11.Connection = attrs.field(repr=False)
     _stream: trio.abc.Stream = attrs.field(repr=False)
     _peer: str = attrs.field(repr=False)
@@ -140,12 +140,10 @@ async def exchange(
         if isinstance(event, h11.Response) or (
             isinstance(event, h11.InformationalResponse) and event.status_code == 101
         ):
-            values: dict[bytes, dict[bytes, None]] = {}  # a proxy may repeat an equal header
-            for name, text in event.headers:
-                values.setdefault(name, {})[text] = None
-            response_headers = {
-                name.decode(): b", ".join(texts).decode("latin-1") for name, texts in values.items()
-            }
+            lines = [(name.decode(), text.decode("latin-1")) for name, text in event.headers]
+            response_headers = dict(lines)
+            if challenges := [text for name, text in lines if name == "www-authenticate"]:
+                response_headers["www-authenticate"] = ", ".join(challenges)
             return HttpReply(event.status_code, response_headers, connection, stream, peer)
         if isinstance(event, h11.ConnectionClosed):
             raise Unavailable(f"{peer} closed the connection without an answer")

@@ -60,6 +60,14 @@ async def test_a_known_challenge_is_answered_among_others(challenges: list[str])
     assert offered["basic"]["realm"] == ("other" if "bearer" in offered else "a, Bearer b")
 
 
+async def test_a_repeated_header_with_a_single_value_has_its_last_one() -> None:
+    ours, theirs = trio.testing.memory_stream_pair()
+    lines = "Content-Type: application/octet-stream\r\nContent-Type: application/json\r\n"
+    await theirs.send_all(f"HTTP/1.1 200 OK\r\n{lines}Content-Length: 0\r\n\r\n".encode())
+    reply = await exchange(ours, "GET", "/", {"Host": "here"}, peer="here")
+    assert reply.headers["content-type"] == "application/json"
+
+
 async def test_request_body_is_not_forwarded_to_another_host(asked: list[Any]) -> None:
     with pytest.raises(Unavailable, match='"https://here/token": it leads to another host'):
         await fetch(HERE, method="POST", body=b"refresh_token=hunter2")
