@@ -152,6 +152,7 @@ def running(directory, *arguments, **options):
             yield process
         finally:
             process.terminate()
+            process.wait()  # before its input ends, or it may exit without handling the signal
     eventually(lambda: not (directory / "state" / "process.sock").exists())
 
 
