@@ -219,3 +219,11 @@ def test_extended_syntax_errors_include_position_and_advice_in_the_message() -> 
         "'in' takes a list in parentheses, at character 18 of 'node.labels.x in [a]': "
         "did you mean node.labels.x in (a)"
     )
+
+
+def test_thousands_of_digits_are_not_a_version() -> None:
+    digits = "9" * 6000
+    with pytest.raises(InvalidArgument):
+        Constraint.parse(f"node.labels.v >= {digits}")
+    node = Node(id="a", spec=NodeSpec(labels={"v": digits}))
+    assert not Constraint.parse("node.labels.v >= 1").matches(node)

@@ -27,6 +27,7 @@ ORDERS: dict[str, Callable[[Version, Version], bool]] = {"<=": le, ">=": ge, "<"
 VERSION_PATTERN = re.compile(r"v?(-?\d+(?:\.\d+)*)(?:[-+~_.]?([a-z]+)[-.]?\d*.*|[-+~_].*)?", re.I)
 EARLY = ("a", "alpha", "b", "beta", "c", "dev", "m", "pre", "preview", "rc")  # pre-release markers
 SUFFIX_SIGNS = "-+~_."
+NUMBERS_LENGTH_MAX = 640  # the fewest digits to which a program can limit `int()`
 
 
 def fold(text: str) -> str:
@@ -68,7 +69,7 @@ def parse_version(text: str) -> Version | None:
     before 1.2, and ``5.10.0-21-amd64`` counts as 5.10.
     """
     match = VERSION_PATTERN.fullmatch(text.strip())
-    if match is None:
+    if match is None or len(match[1]) > NUMBERS_LENGTH_MAX:
         return None
     numbers, word = match[1], (match[2] or "").lower()
     is_prerelease = word in EARLY
