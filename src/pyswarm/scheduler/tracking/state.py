@@ -11,6 +11,7 @@ resources changed; a filter's answer can have changed only for these nodes.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from math import inf
 from operator import attrgetter
@@ -255,10 +256,22 @@ class ClusterState:
         successor may start beside its predecessor. A slot counts wherever it has a task, even one
         that is stopping, and wherever room is set aside for it.
         """
-        if group.policy.max_replicas_per:
-            reservations = self.reservations.of_service(group.service_id)
-            counted = (*self.tasks_of(group.service_id), *reservations, *planned)
-            group.full = self.full_labels(group, counted)
+        if not group.policy.max_replicas_per:
+            return
+        id, slots = group.service_id, self._slots_of(group.service_id)
+        others = (*self.reservations.of_service(id), *planned)
+        is_replacing = slots.shared or group.task.slot in slots.ids
+        if others or is_replacing or self._stopping_by_service.get(id):
+            group.full = self.full_labels(group, (*self.tasks_of(id), *others))
+            return
+        # Each task is a slot of its own, so the nodes' counts suffice. Visiting the tasks for each
+        # new one would make the placement of a large service quadratic.
+        used: Counter[tuple[str, str]] = Counter()
+        most = dict(group.policy.max_replicas_per)
+        for index, count in self.services.get(id, {}).items():
+            for label in most:
+                used[label, self.node_at(index).node.spec.labels.get(label, "")] += count
+        group.full = tuple(sorted(key for key in used if used[key] >= most[key[0]]))
 
     def full_labels(
         self, group: TaskGroup, counted: Iterable[Holder]
