@@ -2,9 +2,11 @@
 
 import pytest
 
+from pyswarm import service_spec
 from pyswarm.model import Network, NetworkSpec, Service, ServiceSpec, TaskSpec, TaskState
 from pyswarm.model.resources import GenericResource, ResourceRequirements, Resources
 from pyswarm.model.states import TaskOrigin
+from pyswarm.scheduler import Scheduler, pending_task, ready_node
 from pyswarm.scheduler.tracking.reservations import room_of
 from support.scheduler_harness import SchedulerHarness
 
@@ -141,6 +143,24 @@ def test_no_call_makes_more_decisions_than_its_limit_and_none_is_lost(situation)
                 assert len(decisions) <= 1
                 decided |= {new.id: new for _, new in decisions}
     assert len(decided) == 3 and all(swarm.tasks[id] == task for id, task in decided.items())
+
+
+@pytest.mark.parametrize("limit", [1, 2, 3, 100])
+def test_a_job_that_has_preempted_comes_to_rest_with_any_limit(limit):
+    scheduler, reserving = Scheduler(), set()
+    scheduler.upsert_node(ready_node("a", cpus=2))
+    web = service_spec("web", image="web", reserve_cpu=1, priority=1)
+    scheduler.upsert_task(pending_task(web, 1, now=0))
+    scheduler.schedule(now=0)
+    job = service_spec(
+        "job", image="job", mode="replicated-job", replicas=3, reserve_cpu=1, priority=2
+    )
+    for slot in 1, 2, 3:
+        scheduler.upsert_task(pending_task(job, slot, now=1))
+    for _ in range(10):
+        reserving |= {new.slot for _, new in scheduler.schedule(1, limit) if new.reserved_on}
+    assert not scheduler.is_due
+    assert reserving == {2, 3}
 
 
 def test_a_waiting_task_is_tried_again_when_it_may_take_its_predecessors_room():

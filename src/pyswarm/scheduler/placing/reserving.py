@@ -188,7 +188,9 @@ class Reserving:
             if group.tasks:
                 state.note_full_labels(group)
         if found or not self._plugins.has_read_more():  # otherwise the search is repeated
-            self.record(groups, found, decisions)
+            # The second stage below renews the other reservations. Cancelling them here would use
+            # up the limit, so that the stage is skipped and the queue stays due for ever.
+            self.record(groups, found, decisions, keeps_others=has_rest_of_job)
         if has_rest_of_job and len(decisions) < limit:
             # Three tasks of a job have preempted, and the fourth must wait for one of them to end.
             # It reserves at once, or a later task would preempt for that room, and then lose it.
@@ -197,7 +199,7 @@ class Reserving:
         if waiting and not found and not own:
             self._note_refusal(*waiting[0])
         is_cut_short = not policy.is_gang and len(decisions) >= limit
-        if is_cut_short and (is_ready or is_unfinished):
+        if is_cut_short and (is_ready or is_unfinished or has_rest_of_job):
             self._agenda.renew_reservations()  # more tasks may follow in the next call
         return is_ready
 
@@ -415,10 +417,15 @@ class Reserving:
         return found if self._plugins.has_read_more() else extended
 
     def record(
-        self, groups: Sequence[TaskGroup], found: dict[str, Reservation], decisions: list[Decision]
+        self,
+        groups: Sequence[TaskGroup],
+        found: dict[str, Reservation],
+        decisions: list[Decision],
+        *,
+        keeps_others: bool = False,
     ) -> None:
-        """Give the tasks of ``groups`` the reservations in ``found``, and cancel the
-        reservations that were not renewed."""
+        """Give the tasks of ``groups`` the reservations in ``found``. Unless ``keeps_others`` is
+        true, cancel the reservations that were not renewed."""
         state = self._state
         reservations = state.reservations
         for group in groups if found or reservations.reserved else ():
@@ -428,7 +435,9 @@ class Reserving:
                 if reservation is not None:
                     reservations.reserve(reservation)
                     self.note_owner(task)
-                elif not group.policy.is_gang and reservations.is_in_force(task.id):
+                elif keeps_others or (
+                    not group.policy.is_gang and reservations.is_in_force(task.id)
+                ):
                     continue
                 elif task.id in reservations.reserved:
                     reservations.cancel(task.id)
