@@ -181,6 +181,13 @@ def test_a_key_is_refused_unless_it_is_named(tmp_path):
     assert pack([tmp_path, tmp_path / "id_rsa"]) == pack([tmp_path / "id_rsa", tmp_path])
 
 
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-be", "utf-32"])
+def test_a_key_is_refused_in_any_encoding(tmp_path, encoding):
+    (tmp_path / "deploy.txt").write_text("-----BEGIN PRIVATE KEY-----\r\nMIIE", encoding)
+    with pytest.raises(InvalidArgument, match="look like private keys"):
+        pack([tmp_path])
+
+
 def test_an_installed_package_brings_the_rest_of_its_distribution(tmp_path):
     needed = "_img.so art-1.dist-info/METADATA art.libs/z.so img/.data/a img/__init__.py"
     installed = f"{needed} art-1.dist-info/direct_url.json img/.env ../script"
