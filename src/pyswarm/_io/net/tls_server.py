@@ -19,6 +19,7 @@ import trio
 from pyswarm._base.machine import Caller
 from pyswarm._io.net.channel import Channel
 from pyswarm._io.net.listener import CHUNK_BYTES, SocketStream
+from pyswarm._io.net.pem_files import check_pem_files
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.strings import printable
 
@@ -45,8 +46,7 @@ def certificate_context(certificate: str | Path, key: str | Path) -> ssl.SSLCont
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     try:
-        for path in (certificate, key):
-            Path(path).open("rb").close()  # OpenSSL does not report which file it cannot read
+        check_pem_files(certificate, key)
         # The empty password keeps OpenSSL from prompting if the key is encrypted.
         context.load_cert_chain(certificate, key, password="")
     except OSError as problem:
@@ -61,6 +61,7 @@ def verifying_context(files: TlsFiles) -> ssl.SSLContext:
     """Return a server context that requires a client certificate. Raises ``InvalidArgument``."""
     context = certificate_context(files.certificate, files.key)
     try:
+        check_pem_files(files.ca)
         context.load_verify_locations(files.ca)
     except OSError as problem:
         raise InvalidArgument(
