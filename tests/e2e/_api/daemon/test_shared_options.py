@@ -152,7 +152,6 @@ def running(directory, *arguments, **options):
             yield process
         finally:
             process.terminate()
-            process.wait()  # before its input ends, or it may exit without handling the signal
     eventually(lambda: not (directory / "state" / "process.sock").exists())
 
 
@@ -210,6 +209,7 @@ for line in sys.stdin:
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("default_sigint")
 def test_old_workers_follow_the_new_options_and_survive_broken_ones(tmp_path):
     (tmp_path / "app.py").write_text(LOGGING + APPLICATION)
     reports = tmp_path / "reports"
