@@ -38,8 +38,8 @@ from pyswarm._runtime.tls import wire
 from pyswarm.errors import AlreadyExists, DeadlineExceeded, LeaseLost, Unavailable
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import NodeDescription, NodeState, Platform, Resources, TaskState
-from pyswarm.model.encoding.wire import field_number
 from pyswarm.model.session import Assignments, NetworkNews, Traffic
+from pyswarm.model.wire import field_number
 
 MANAGERS = 5
 EVENTS = "leader", "zone", "restart", "update", "rotate"

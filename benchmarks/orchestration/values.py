@@ -14,9 +14,8 @@ import attrs
 
 import harness
 from harness import Row, row
-from pyswarm.model import Task, replace, service_spec
+from pyswarm.model import Task, replace, service_spec, wire
 from pyswarm.model.codegen import compile_function
-from pyswarm.model.encoding import wire
 
 FIELDS = attrs.fields(Task)
 

@@ -31,8 +31,7 @@ from pyswarm.compose import load_stack
 from pyswarm.compose.dotenv import read_dotenv
 from pyswarm.errors import SwarmError
 from pyswarm.executors.container.images import parse_image
-from pyswarm.model import Task, TaskSpec, session
-from pyswarm.model.keywords import parse
+from pyswarm.model import Task, TaskSpec, parse, session
 from pyswarm.model.settings.schedule import parse_schedule
 from pyswarm.raft import wire
 from pyswarm.raft.entry import Entry, EntryKind

@@ -21,12 +21,12 @@ from pyswarm.model import (
     session,
     to_dict,
 )
-from pyswarm.model.encoding.wire import decode, decode_trusted, differ_of, encode, patch
-from pyswarm.model.keywords.parse import parse_bytes, parse_duration, parse_ports
 from pyswarm.model.objects import KINDS
+from pyswarm.model.parse import parse_bytes, parse_duration, parse_ports
 from pyswarm.model.requests import Request, ScaleService
 from pyswarm.model.rules.validate import is_image_reference, validate_name
 from pyswarm.model.settings.grants import Grants
+from pyswarm.model.wire import decode, decode_trusted, differ_of, encode, patch
 
 pytestmark = pytest.mark.long
 

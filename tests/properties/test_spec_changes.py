@@ -10,7 +10,7 @@ from hypothesis import example, given, settings, strategies as st
 from pyswarm.errors import InvalidArgument, SwarmError
 from pyswarm.model import Healthcheck, ServiceSpec, parse_duration, service_spec
 from pyswarm.model.keywords.change import ListEdits, apply_list_edits, split_list_edits
-from pyswarm.model.keywords.parse import parse_healthcheck, parse_reference
+from pyswarm.model.parse import parse_healthcheck, parse_reference
 
 pytestmark = pytest.mark.long
 

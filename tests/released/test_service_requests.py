@@ -9,7 +9,6 @@ import pytest
 
 from pyswarm._runtime.request_ids import RepeatableCall
 from pyswarm.model import ServiceSpec, TaskSpec
-from pyswarm.model.encoding.wire import decode, encode, packed, unpacked
 from pyswarm.model.requests import (
     CancelRun,
     MarkAutoscaled,
@@ -22,6 +21,7 @@ from pyswarm.model.requests import (
     Together,
     UpdateService,
 )
+from pyswarm.model.wire import decode, encode, packed, unpacked
 
 SPEC = ServiceSpec("web", TaskSpec())
 DATA = encode(SPEC)

@@ -31,7 +31,7 @@ from pyswarm.cli.options import pairs
 from pyswarm.cluster import Cluster
 from pyswarm.executors import Image
 from pyswarm.model import GenericResource
-from pyswarm.model.keywords.parse import parse_bytes, parse_cpus
+from pyswarm.model.parse import parse_bytes, parse_cpus
 from pyswarm.model.resources import NANO
 from pyswarm.model.strings import trimmed
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from pyswarm.model.keywords.parse import parse_host
+from pyswarm.model.parse import parse_host
 
 HELP = {
     "healthcheck": "A shell command that succeeds while the task is healthy.",

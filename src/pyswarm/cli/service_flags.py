@@ -35,8 +35,8 @@ from pyswarm.model.keywords.change import (
     apply_list_edits,
     split_list_edits,
 )
-from pyswarm.model.keywords.parse import expand_mount, parse_duration, parse_healthcheck, short_port
 from pyswarm.model.keywords.spec_paths import value_at
+from pyswarm.model.parse import expand_mount, parse_duration, parse_healthcheck, short_port
 from pyswarm.model.settings.label_settings import parse_exit_codes
 
 RENAMED = {

@@ -21,7 +21,7 @@ from pyswarm.compose.keys import Ignored, Key, Keys, RejectedKey, merge_by_name,
 from pyswarm.compose.resources import SharedResource, undefined_error
 from pyswarm.compose.values import flag, labels, name, one_of, size, text
 from pyswarm.compose.variables import Dialect
-from pyswarm.model.keywords.parse import parse_bytes
+from pyswarm.model.parse import parse_bytes
 from pyswarm.model.specs import PROPAGATIONS, BindOptions, Mount, TmpfsOptions, VolumeOptions
 from pyswarm.model.states import MountType
 

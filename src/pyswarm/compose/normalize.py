@@ -16,7 +16,7 @@ from pyswarm.compose.files import ProjectFiles
 from pyswarm.compose.mounts import VolumeUse
 from pyswarm.compose.services import DEFAULT_NETWORK, HAS_MISTAKES, ObjectUse
 from pyswarm.compose.specs import Origin
-from pyswarm.model.keywords.parse import parse_cpus
+from pyswarm.model.parse import parse_cpus
 
 Service = dict[str, Any]
 

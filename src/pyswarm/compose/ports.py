@@ -11,7 +11,7 @@ from pyswarm.compose.entry import Entry
 from pyswarm.compose.keys import IgnoredKey, Key, Keys
 from pyswarm.compose.values import name, text
 from pyswarm.compose.variables import Dialect
-from pyswarm.model.keywords.parse import (
+from pyswarm.model.parse import (
     LOOPBACK_ADDRESSES,
     ONLY_LOOPBACK,
     PORT_MAX,

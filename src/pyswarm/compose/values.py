@@ -14,7 +14,7 @@ from pyswarm._base.document import MappingNode, ScalarNode
 from pyswarm.compose.entry import Entry
 from pyswarm.compose.variables import Dialect
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.keywords.parse import parse_bytes, parse_cpus, parse_duration
+from pyswarm.model.parse import parse_bytes, parse_cpus, parse_duration
 from pyswarm.model.strings import show_float
 from pyswarm.model.value import INT_MAX
 

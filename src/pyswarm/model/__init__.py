@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from pyswarm.model.encoding.dictform import from_dict, to_dict
     from pyswarm.model.identity import Identity
     from pyswarm.model.images import ImageReference
-    from pyswarm.model.keywords.parse import parse_bytes, parse_duration, parse_ports
+    from pyswarm.model.parse import parse_bytes, parse_duration, parse_ports
     from pyswarm.model.rules.validate import validate_name, validate_service_spec
 else:
     __getattr__ = on_first_use(
@@ -64,7 +64,7 @@ else:
             "pyswarm.model.encoding.dictform": "from_dict to_dict",
             "pyswarm.model.identity": "Identity",
             "pyswarm.model.images": "ImageReference",
-            "pyswarm.model.keywords.parse": "parse_bytes parse_duration parse_ports",
+            "pyswarm.model.parse": "parse_bytes parse_duration parse_ports",
             "pyswarm.model.rules.validate": "validate_name validate_service_spec",
         },
     )

@@ -38,14 +38,14 @@ from pyswarm._base.document import Place
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.encoding.serializable import Json, to_json
 from pyswarm.model.keywords.build import service_spec
-from pyswarm.model.keywords.parse import (
+from pyswarm.model.objects import Endpoint, Network, Node, NodeDescription, Plugin, Task
+from pyswarm.model.parse import (
     parse_bytes,
     parse_cpus,
     parse_platform,
     parse_ports,
     parse_preference,
 )
-from pyswarm.model.objects import Endpoint, Network, Node, NodeDescription, Plugin, Task
 from pyswarm.model.resources import GenericResource, Platform, Resources
 from pyswarm.model.settings.draining import GRACEFUL, drained, is_graceful
 from pyswarm.model.settings.policies import TAINT_PREFIX, taint_name

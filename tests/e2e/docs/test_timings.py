@@ -12,7 +12,7 @@ from pyswarm._core.node.handlers.nodes import OUTAGE_PERIODS
 from pyswarm._core.node.members import silence, upgrade, voters
 from pyswarm._runtime.backups.backup_stream import FLUSH_TIMEOUT_S
 from pyswarm._runtime.node_calls import REQUEST_TIMEOUT_S
-from pyswarm.model.rules.defaults import HEARTBEAT_PERIOD
+from pyswarm.model.defaults import HEARTBEAT_PERIOD
 from pyswarm.model.settings.replicas import REMOVE_AFTER_S
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / "timings.md"

@@ -15,7 +15,7 @@ from pyswarm._io.dataplane.mesh import peer_probes, relay
 from pyswarm._io.dataplane.overlay import task_networks
 from pyswarm._io.host import collector
 from pyswarm._runtime import commit_hint, host_check, network_check, port_check, self_check
-from pyswarm.model.rules.defaults import HEARTBEAT_PERIOD
+from pyswarm.model.defaults import HEARTBEAT_PERIOD
 from support.hosts import NEEDS_HOSTS
 from support.routed_hosts import SERVER, Node, RoutedHosts
 from support.server import on_private_host, sh, soon

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.store import Change, Commit, Reader
 from pyswarm.model import Task, TaskState
-from pyswarm.model.rules.defaults import restart_delay
+from pyswarm.model.defaults import restart_delay
 
 LIVE_TASKS_MAX = 2  # the task that holds the slot, and its replacement
 

@@ -19,7 +19,7 @@ from pyswarm.model import (
     PublishMode,
     service_spec,
 )
-from pyswarm.model.keywords.parse import (
+from pyswarm.model.parse import (
     parse_bytes,
     parse_cpus,
     parse_duration,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.model.keywords.parse import parse_platform
+from pyswarm.model.parse import parse_platform
 from pyswarm.model.platforms import can_run
 
 

@@ -19,15 +19,8 @@ from pyswarm.model import (
     TaskState,
     service_spec,
 )
-from pyswarm.model.encoding.wire import (
-    decode,
-    decode_trusted,
-    differ_of,
-    encode,
-    field_number,
-    patch,
-)
 from pyswarm.model.requests import CreateService, Request, SetNodeStates
+from pyswarm.model.wire import decode, decode_trusted, differ_of, encode, field_number, patch
 
 SPEC = service_spec("web", image="nginx", replicas=2, ports=["80:80/udp"])
 

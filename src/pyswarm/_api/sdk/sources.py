@@ -25,7 +25,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model import Mount, MountType, ServiceSpec
 from pyswarm.model.images import HOST_IMAGE
 from pyswarm.model.keywords.commands import command_words, program_words, text_variables
-from pyswarm.model.keywords.parse import expand_mount, parse_mount
+from pyswarm.model.parse import expand_mount, parse_mount
 from pyswarm.model.settings.references import with_container
 
 

@@ -28,10 +28,10 @@ from pyswarm._core.orchestrator.retired import version_in
 from pyswarm._core.store import Store
 from pyswarm.model import Predecessors, Resource, RootCAState, Sealed, Swarm, replace
 from pyswarm.model.custom_objects.kinds import RETIRED_VERSION
-from pyswarm.model.encoding.wire import packed, unpacked
 from pyswarm.model.objects import KINDS
 from pyswarm.model.requests import Together
 from pyswarm.model.settings.auth import auth_text, sealed_auth
+from pyswarm.model.wire import packed, unpacked
 from pyswarm.raft import Configuration, Snapshot
 from pyswarm.secretstore import Sealer
 from pyswarm.secretstore.sealer import digest_key

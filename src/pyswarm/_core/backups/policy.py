@@ -11,7 +11,7 @@ import attrs
 
 from pyswarm._base.exports import exported_by
 from pyswarm.errors import InvalidArgument, shown
-from pyswarm.model.keywords.parse import parse_duration
+from pyswarm.model.parse import parse_duration
 
 SCHEMES = ("s3", "gs", "az", "abfs", "abfss", "azure", "file")
 

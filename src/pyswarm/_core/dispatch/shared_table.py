@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from pyswarm.model.encoding.shared_rows import EncodedRows, digest_of
-from pyswarm.model.encoding.wire import packed
+from pyswarm.model.wire import packed
 
 U = TypeVar("U")
 

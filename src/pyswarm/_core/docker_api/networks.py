@@ -62,8 +62,8 @@ from pyswarm._core.docker_api.versions import is_legacy_version
 from pyswarm._core.store import Reader
 from pyswarm.errors import FailedPrecondition, HostRefusal, InvalidArgument, SwarmError, Unavailable
 from pyswarm.model import Network, NetworkSpec
-from pyswarm.model.keywords.parse import parse_duration
 from pyswarm.model.objects import PREDEFINED_LABEL
+from pyswarm.model.parse import parse_duration
 from pyswarm.model.requests import CreateNetwork, RemoveNetwork
 
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")

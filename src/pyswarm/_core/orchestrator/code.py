@@ -9,10 +9,10 @@ from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm.model import TaskSpec, TaskState
 from pyswarm.model.custom_objects.kinds import STACK_RECORD
-from pyswarm.model.encoding.wire import unpacked
 from pyswarm.model.requests import CreateService, Together, UpdateService
 from pyswarm.model.rules.spec_history import known_specs
 from pyswarm.model.settings.code import KEEP_S, is_part_name, parts_of
+from pyswarm.model.wire import unpacked
 
 
 class UnusedCode:

@@ -33,9 +33,8 @@ from pyswarm.model import (
     replace,
 )
 from pyswarm.model.custom_objects.kinds import RETIRED_VERSION
-from pyswarm.model.encoding.wire import packed, unpacked
+from pyswarm.model.defaults import monitor
 from pyswarm.model.rules.backoff import ended_by_itself
-from pyswarm.model.rules.defaults import monitor
 from pyswarm.model.rules.spec_history import has_same_template
 from pyswarm.model.settings.references import (
     Reference,
@@ -44,6 +43,7 @@ from pyswarm.model.settings.references import (
     with_id_and_name,
     with_references,
 )
+from pyswarm.model.wire import packed, unpacked
 
 
 def retire(tx: Transaction, kind: str, version: Secret | Config, rng: Rng) -> None:

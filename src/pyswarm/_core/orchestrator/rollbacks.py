@@ -16,13 +16,13 @@ from pyswarm._core.orchestrator.task import is_job, is_updating
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model import RolledBackSpec, Service, ServiceSpec
-from pyswarm.model.encoding.wire import packed
 from pyswarm.model.settings.references import (
     Reference,
     reference_parts,
     with_id_and_name,
     with_references,
 )
+from pyswarm.model.wire import packed
 
 PAUSE_FIRST_S, PAUSE_MAX_S = 10.0, 3600.0
 """The pause after a spec's first rollback, and the limit up to which it doubles with each further

@@ -16,10 +16,10 @@ from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.task import Outdated, is_job, is_live, is_unplaced, reported_at
 from pyswarm._core.orchestrator.update_state import Phase, phase_of
 from pyswarm._core.store import Reader, Transaction
+from pyswarm.model.defaults import monitor
 from pyswarm.model.objects import JudgedSpec, Service, SpecHistory, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.rules.backoff import ended_by_itself
-from pyswarm.model.rules.defaults import monitor
 from pyswarm.model.rules.spec_history import NO_HISTORY, has_same_template, known_specs
 from pyswarm.model.specs import ServiceSpec
 from pyswarm.model.states import SpecVerdict, TaskState

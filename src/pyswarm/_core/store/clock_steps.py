@@ -17,9 +17,9 @@ import attrs
 
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.encoding.format_gates import RECORDS_FORMAT
-from pyswarm.model.encoding.wire import MALFORMED, packed, unpacked
 from pyswarm.model.objects import Resource, Service, Task
 from pyswarm.model.replace import replace
+from pyswarm.model.wire import MALFORMED, packed, unpacked
 from pyswarm.model.work import WORK_KIND, WorkRecord
 
 RECENT_S = 900.0

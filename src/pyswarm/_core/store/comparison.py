@@ -13,8 +13,8 @@ from typing import Any
 import msgpack
 
 from pyswarm._base.checksum import checksum
-from pyswarm.model.encoding.wire import encode, encoder_of
 from pyswarm.model.objects import Task
+from pyswarm.model.wire import encode, encoder_of
 
 OBJECT_BYTES = 16 * 1024
 """Encoding an object takes about as long as hashing this many bytes, which is the unit of cost."""

@@ -35,9 +35,9 @@ from pyswarm._core.store.task_codec import TaskReader, TaskWriter, interned_serv
 from pyswarm.errors import Internal, InvalidArgument, NewerFormat, SwarmError
 from pyswarm.model.codegen import set_class
 from pyswarm.model.encoding.formats import FORMAT, stated
-from pyswarm.model.encoding.wire import decoder_of, pack, patch
 from pyswarm.model.objects import KINDS
 from pyswarm.model.replace import stamped
+from pyswarm.model.wire import decoder_of, pack, patch
 
 MAGIC = b"pswe"
 _HEADER = MAGIC + bytes([FORMAT])

@@ -22,8 +22,8 @@ import msgpack
 from pyswarm._base.checksum import checksum
 from pyswarm._core.store.task_codec import TaskWriter
 from pyswarm.model.encoding.formats import FORMAT, stated
-from pyswarm.model.encoding.wire import MALFORMED, encode, encoder_of
 from pyswarm.model.objects import KINDS, Service, Task
+from pyswarm.model.wire import MALFORMED, encode, encoder_of
 
 MAGIC = b"psws"
 

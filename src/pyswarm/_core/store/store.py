@@ -26,8 +26,8 @@ from pyswarm._core.store.transaction import TURN_CHANGES_MAX, Transaction
 from pyswarm._core.store.watch import HISTORY_CHANGES_MAX, CommitHistory, Watch
 from pyswarm.errors import InvalidArgument, SwarmError
 from pyswarm.model.encoding.formats import FORMAT
-from pyswarm.model.encoding.wire import decoder_of
 from pyswarm.model.objects import KINDS, RequestRecord, Swarm
+from pyswarm.model.wire import decoder_of
 
 
 class Store(Reader):

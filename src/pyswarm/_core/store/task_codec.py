@@ -14,7 +14,11 @@ from collections.abc import Callable
 from typing import Any
 
 from pyswarm.errors import InvalidArgument
-from pyswarm.model.encoding.wire import (
+from pyswarm.model.labels import FrozenDict
+from pyswarm.model.objects import Endpoint, Service, Task
+from pyswarm.model.replace import replace
+from pyswarm.model.specs import ServiceSpec, TaskSpec
+from pyswarm.model.wire import (
     decode_trusted,
     decoder_of,
     differ_of,
@@ -23,10 +27,6 @@ from pyswarm.model.encoding.wire import (
     field_number,
     patch,
 )
-from pyswarm.model.labels import FrozenDict
-from pyswarm.model.objects import Endpoint, Service, Task
-from pyswarm.model.replace import replace
-from pyswarm.model.specs import ServiceSpec, TaskSpec
 
 ServiceOf = Callable[[str], "Service | None"]
 

@@ -20,7 +20,7 @@ from pyswarm._runtime.tls.wire import (
     register,
     unpack_error,
 )
-from pyswarm.model.encoding import wire
+from pyswarm.model import wire
 from pyswarm.model.value import value
 
 

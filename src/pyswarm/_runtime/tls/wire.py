@@ -2,7 +2,7 @@
 
 Each kind of message has a number, a class, a *sender* (who may send it: anyone, a member or a
 manager; messages from other peers are refused and counted) and a *lane* (its priority in the send
-queue). :mod:`pyswarm.model.encoding.wire` encodes the contents, and the constructors check them on
+queue). :mod:`pyswarm.model.wire` encodes the contents, and the constructors check them on
 receipt; invalid content is refused with ``InvalidArgument`` before it reaches a handler.
 
 Numbers are never reused for another message, and fields are only added at the end of a class. The
@@ -32,8 +32,7 @@ from pyswarm._core.node.base.messages import (
     StopNotice,
 )
 from pyswarm.errors import Internal, InvalidArgument, SwarmError, decode_error, encode_error
-from pyswarm.model import session
-from pyswarm.model.encoding import wire
+from pyswarm.model import session, wire
 from pyswarm.model.encoding.shared_rows import packed_pieces
 from pyswarm.model.objects import KINDS as OBJECTS
 from pyswarm.model.requests import Request

@@ -34,7 +34,7 @@ from pyswarm.executors.field_support import NEEDS_ROOT, UNKNOWN_MOUNTS
 from pyswarm.executors.process.volume_mounts import VolumeMount
 from pyswarm.executors.volume_options import needs_mount
 from pyswarm.executors.volumes import Volumes, anonymous_name
-from pyswarm.model.keywords.parse import tmpfs_options
+from pyswarm.model.parse import tmpfs_options
 from pyswarm.model.specs import BindOptions, ContainerSpec, DNSConfig, Mount, VolumeOptions
 from pyswarm.model.states import MountType
 

@@ -34,9 +34,9 @@ from pyswarm._io.host.process_table import kill_rest
 from pyswarm._io.host.temporary import remove_tree
 from pyswarm.executors.process.handover import OUTCOME, SOCKET, SUMMARY
 from pyswarm.executors.process.supervised import TASK_TOKEN_VARIABLE, Launch, ProcessTask
-from pyswarm.model.encoding.wire import decode_trusted, encode
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import ContainerSpec, PortConfig, TaskSpec
+from pyswarm.model.wire import decode_trusted, encode
 
 GREETING_TIMEOUT_S = 20.0
 """How long a node waits for all supervisors. Only a stopped or stuck supervisor takes this long."""

@@ -2,7 +2,7 @@
 
 Enums become words, bytes become base64, and defaults are left out. The dict has a ``format``
 number; a newer format is rejected. Errors give the path of the field (``$.task.container.env``).
-The log and the messages between nodes use the smaller form of :mod:`pyswarm.model.encoding.wire`.
+The log and the messages between nodes use the smaller form of :mod:`pyswarm.model.wire`.
 The dict of a swarm contains its keys: protect it like the state directory.
 """
 

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 import msgpack
 
 from pyswarm.errors import InvalidArgument, SwarmError
-from pyswarm.model.encoding import wire
+from pyswarm.model import wire
 
 T = TypeVar("T")
 

@@ -7,7 +7,7 @@ from functools import cache, cached_property
 from typing import Any
 
 from pyswarm._base.checksum import checksum
-from pyswarm.model.encoding import wire
+from pyswarm.model import wire
 from pyswarm.model.session import Assignments, NetworkNews, Traffic
 from pyswarm.model.value import CheckedTuple
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 import attrs
 
 from pyswarm.model.encoding.shared_rows import digest_of
-from pyswarm.model.encoding.wire import pack
 from pyswarm.model.session import Trust
 from pyswarm.model.value import CheckedTuple
+from pyswarm.model.wire import pack
 
 
 def lists_digest(trust: Trust) -> int:

@@ -54,7 +54,9 @@ from pyswarm.model.keywords.keyword_rules import (
     sets,
     user_labels,
 )
-from pyswarm.model.keywords.parse import (
+from pyswarm.model.keywords.spec_paths import with_values
+from pyswarm.model.objects import Config, Network, Secret
+from pyswarm.model.parse import (
     parse_bytes,
     parse_cpus,
     parse_duration,
@@ -64,8 +66,6 @@ from pyswarm.model.keywords.parse import (
     parse_platform,
     parse_preference,
 )
-from pyswarm.model.keywords.spec_paths import with_values
-from pyswarm.model.objects import Config, Network, Secret
 from pyswarm.model.resources import GenericResource, Platform
 from pyswarm.model.settings import policies
 from pyswarm.model.settings.auth import auth_header

@@ -57,15 +57,15 @@ from pyswarm.model.keywords.list_options import (
     variable_entries,
     variable_name,
 )
-from pyswarm.model.keywords.parse import (
+from pyswarm.model.keywords.spec_paths import value_at, with_values, without_empty_part
+from pyswarm.model.objects import Endpoint, Secret
+from pyswarm.model.parse import (
     check_port_count,
     parse_host,
     parse_mount,
     parse_ports,
     parse_preference,
 )
-from pyswarm.model.keywords.spec_paths import value_at, with_values, without_empty_part
-from pyswarm.model.objects import Endpoint, Secret
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.settings.env_secrets import env_secrets_of, variable_of
 from pyswarm.model.settings.grants import GRANTS_LABEL

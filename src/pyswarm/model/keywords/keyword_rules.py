@@ -17,15 +17,10 @@ import attrs
 from pyswarm._base.arguments import check_type
 from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.keywords.commands import text_variables
-from pyswarm.model.keywords.parse import (
-    check_port_count,
-    parse_duration,
-    parse_ports,
-    parse_reference,
-)
 from pyswarm.model.keywords.spec_paths import Path, value_at
 from pyswarm.model.labels import with_user_labels
 from pyswarm.model.objects import Config, Network, Secret, Task
+from pyswarm.model.parse import check_port_count, parse_duration, parse_ports, parse_reference
 from pyswarm.model.resources import listed_resources
 from pyswarm.model.settings.code import CODE_ROOT, is_part, is_part_name, parts_of
 from pyswarm.model.settings.env_secrets import TARGET_PREFIX, env_secrets_of, variable_of

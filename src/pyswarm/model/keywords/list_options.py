@@ -17,8 +17,8 @@ from pyswarm._base.ids import abbreviates
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.keywords.build import KEYWORDS
 from pyswarm.model.keywords.keyword_rules import environment, network, variable_secret
-from pyswarm.model.keywords.parse import parse_host, parse_mount, parse_ports
 from pyswarm.model.keywords.spec_paths import Path
+from pyswarm.model.parse import parse_host, parse_mount, parse_ports
 from pyswarm.model.resources import GenericResource
 from pyswarm.model.settings.env_secrets import variable_of
 from pyswarm.model.settings.references import reference_parts

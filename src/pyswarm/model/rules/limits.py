@@ -19,7 +19,6 @@ from typing import Any
 import attrs
 
 from pyswarm.errors import InvalidArgument, ResourceExhausted
-from pyswarm.model.encoding.wire import packed
 from pyswarm.model.objects import NodeDescription, TaskStatus
 from pyswarm.model.specs import (
     ContainerSpec,
@@ -31,6 +30,7 @@ from pyswarm.model.specs import (
     concurrency,
     total_completions,
 )
+from pyswarm.model.wire import packed
 
 KIB, MIB = 1024, 1024 * 1024
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from pyswarm.model.defaults import stop_grace_period
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.rules.causes import NodeCause, node_cause
-from pyswarm.model.rules.defaults import stop_grace_period
 from pyswarm.model.states import NodeState
 
 WITHDRAWAL_S = 2.0  # how long nodes may take to remove a task from its virtual IPs; as in Docker

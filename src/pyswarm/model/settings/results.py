@@ -11,9 +11,9 @@ of its first completion, or else the traceback of its last failure. So a job nev
 from __future__ import annotations
 
 from pyswarm.errors import InvalidArgument, shown
-from pyswarm.model.keywords.parse import parse_bytes
 from pyswarm.model.labels import FrozenDict, Labels
 from pyswarm.model.objects import Task
+from pyswarm.model.parse import parse_bytes
 from pyswarm.model.replace import replace
 from pyswarm.model.rules.limits import KIB, MIB, Limit
 from pyswarm.model.specs import ReplicatedJob, ServiceSpec, total_completions

@@ -7,8 +7,8 @@ from pyswarm._base.steps import finish
 from pyswarm._core.docker_api.convert.tasks import show_task
 from pyswarm._core.node.queries.explain import explain_task
 from pyswarm._core.orchestrator.event_messages import describe_change
+from pyswarm.model.defaults import RESTART_DELAYS
 from pyswarm.model.rules.backoff import STEADY_S, retry_note
-from pyswarm.model.rules.defaults import RESTART_DELAYS
 from pyswarm.model.specs import RestartPolicy
 from pyswarm.model.states import RestartCondition, TaskState
 from support.reconciler_harness import Program, ReconcilerHarness, make_spec

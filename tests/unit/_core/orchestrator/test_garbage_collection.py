@@ -6,7 +6,6 @@ from pyswarm._core.orchestrator.code import UnusedCode
 from pyswarm._core.orchestrator.owners import OwnedObjects, discard
 from pyswarm.model import TaskState, replace
 from pyswarm.model.custom_objects.kinds import STACK_RECORD
-from pyswarm.model.encoding.wire import packed
 from pyswarm.model.objects import (
     Config,
     Extension,
@@ -30,6 +29,7 @@ from pyswarm.model.specs import (
     ServiceSpec,
     TaskSpec,
 )
+from pyswarm.model.wire import packed
 from support.reconciler_harness import WHY, ReconcilerHarness, make_spec
 
 

@@ -7,8 +7,8 @@ from pyswarm._base.machine import Reason
 from pyswarm._core.node.coordination import work_records
 from pyswarm._core.store import Store
 from pyswarm.model import Lock, Resource, ResourceSpec, RolledBackSpec, Service, Swarm, service_spec
-from pyswarm.model.encoding.wire import packed
 from pyswarm.model.objects import Task
+from pyswarm.model.wire import packed
 from pyswarm.model.work import WHOLE, WorkRecord
 
 WHY, NOW = Reason("test"), 100_000.0

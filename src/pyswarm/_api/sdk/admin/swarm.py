@@ -31,8 +31,8 @@ from pyswarm._base.steps import Steps, compute
 from pyswarm._io.clock import loop_entropy
 from pyswarm.errors import InvalidArgument, OutOfSequence, shown
 from pyswarm.model import Role, Service, Swarm, SwarmSpec, Task
-from pyswarm.model.keywords.parse import parse_bytes
 from pyswarm.model.labels import with_user_labels
+from pyswarm.model.parse import parse_bytes
 from pyswarm.model.requests import UpdateSwarm
 from pyswarm.model.rules.limits import MIB
 from pyswarm.model.rules.validate import check_heartbeat_period

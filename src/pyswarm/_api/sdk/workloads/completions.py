@@ -15,8 +15,8 @@ from pyswarm._api.sdk.workloads.results import decode_results, job_with_results
 from pyswarm._base.steps import Steps
 from pyswarm.errors import DeadlineExceeded, FailedPrecondition, RemoteError, Unavailable
 from pyswarm.model import Service
-from pyswarm.model.encoding.wire import MALFORMED
 from pyswarm.model.settings.results import Ended, Position
+from pyswarm.model.wire import MALFORMED
 from pyswarm.runner.packing import unpack
 
 if TYPE_CHECKING:

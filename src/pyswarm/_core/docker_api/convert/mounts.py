@@ -17,7 +17,7 @@ from pyswarm._core.docker_api.convert.parts import (
 )
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import BindOptions, Mount, MountType, TmpfsOptions, VolumeOptions
-from pyswarm.model.keywords.parse import tmpfs_options
+from pyswarm.model.parse import tmpfs_options
 from pyswarm.model.specs import EMPTY_DRIVER, PROPAGATIONS
 from pyswarm.model.strings import go_quote
 

@@ -53,7 +53,7 @@ from pyswarm.model import (
     UpdateOrder,
     UpdateStatus,
 )
-from pyswarm.model.rules.defaults import RESTART, ROLLBACK, UPDATE, stop_grace_period
+from pyswarm.model.defaults import RESTART, ROLLBACK, UPDATE, stop_grace_period
 from pyswarm.model.settings.label_settings import fields_as_labels, fields_from_labels
 from pyswarm.model.specs import PLACEMENT, RESOURCES, concurrency, total_completions
 from pyswarm.model.value import converted

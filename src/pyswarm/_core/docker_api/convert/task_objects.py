@@ -27,9 +27,9 @@ from pyswarm.model import (
     TaskSpec,
     TaskState,
 )
+from pyswarm.model.defaults import restart_delay
 from pyswarm.model.labels import no_labels
 from pyswarm.model.objects import Endpoint
-from pyswarm.model.rules.defaults import restart_delay
 
 CACHED_SPECS_MAX = 8  # the most specs that are cached per service; few tasks have older specs
 STATES = {str(state): state for state in TaskState}

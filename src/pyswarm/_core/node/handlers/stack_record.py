@@ -15,9 +15,9 @@ from pyswarm._core.store import Reader, Transaction
 from pyswarm._core.store.reader import free_id
 from pyswarm.model import Resource, ResourceSpec, replace
 from pyswarm.model.custom_objects.kinds import STACK_RECORD
-from pyswarm.model.encoding.wire import packed, unpacked
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.requests import Step, Together
+from pyswarm.model.wire import packed, unpacked
 
 KIND = STACK_RECORD  # the resource kind of these records
 

@@ -25,8 +25,8 @@ from pyswarm._io.loops.calls import nothing
 from pyswarm._runtime.node import RunningNode
 from pyswarm.errors import SwarmError
 from pyswarm.model import Service, Task, TaskOrigin, TaskState
-from pyswarm.model.encoding.wire import encoded_name
 from pyswarm.model.requests import RenewLock
+from pyswarm.model.wire import encoded_name
 
 FOLLOW_TIMEOUT_S = 600.0  # the span of a task that has not started by then is ended anyway
 TASKS_MAX = 1000  # tasks of one request that get spans
