@@ -150,7 +150,7 @@ async def test_a_credential_may_have_a_long_filter_but_no_malformed_one():
             change = await anext(limited.objects(Report).watch(label=["b", "x" * 9000]))
         assert change.name == "b"
         unchecked = ObjectFilter()
-        vars(unchecked)["all_labels"] = 5
+        object.__setattr__(unchecked, "all_labels", 5)
         for where in "a", unchecked:
             with pytest.raises(InvalidArgument):
                 await send(limited, Op.CALL, "objects", "_list", "Report", (), False, where)
