@@ -378,7 +378,7 @@ async def test_a_client_loads_none_of_the_nodes_code(tmp_path):
         url = f"pyswarm://{swarm.addrs[0]}"
         code, output = await run_python("-c", LIGHT_CLIENT, url, PYSWARM_SECRET=SECRET)
     assert code == 0, output
-    assert not set(output.split()) & MACHINERY
+    assert set(output.split()) & MACHINERY == {"cryptography"}  # it derives the keys
 
 
 async def test_the_command_reads_the_secret_from_the_environment_or_a_file(tmp_path):
