@@ -26,7 +26,7 @@ from support.stepped_cluster import SteppedCluster
 OLD = OLDEST_FORMAT - 1
 BOTH_WAYS = "through 1.5, or stop all nodes first"
 WITH_FLOOR = (
-    *("model.formats", "_core.node.machine", "_core.node.leadership"),
+    *("model.encoding.formats", "_core.node.machine", "_core.node.leadership"),
     *("_core.node.members.releases", "_core.node.members.upgrade"),
 )
 
