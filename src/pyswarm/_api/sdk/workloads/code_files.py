@@ -130,8 +130,8 @@ def _pack(files: dict[str, _File]) -> list[tuple[str, bytes]]:
                 suspects.append(path)
     if suspects:
         raise InvalidArgument(
-            "code includes files that look like private keys or env files, which whoever may read "
-            f"configs could read: {', '.join(map(repr, suspects))}",
+            "code includes files that look like private keys, credentials or env files, which "
+            f"whoever may read configs could read: {', '.join(map(repr, suspects))}",
             hint=f"list them in .gitignore or {IGNORE_FILE}, and give tasks a secret instead; to "
             f"ship such a file, write `!NAME` in {IGNORE_FILE}",
         )
@@ -233,7 +233,7 @@ def _walk(
     installed = installed_names(path) if has_installs else ()
     for child, entry in sorted(children.items()):
         if child != IGNORE_FILE and child.lower().removesuffix(".txt") == IGNORE_FILE:
-            _warn_once(f"{entry.path!r} has no effect on code. Rename it to {IGNORE_FILE}.")
+            raise InvalidArgument(f"{entry.path!r} would have no effect; name it {IGNORE_FILE}")
         is_own = is_project and child not in installed
         if not rules.excludes(entry.path, entry.is_dir(follow_symlinks=False), with_git=is_own):
             yield from _walk(entry.path, f"{name}/{child}".lstrip("/"), rules, is_project=is_own)

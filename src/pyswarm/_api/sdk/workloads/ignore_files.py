@@ -1,4 +1,4 @@
-"""Applies ``.gitignore`` and ``.pyswarmignore`` files to the directories that ``code=`` ships."""
+"""Applies Git's ignore files and ``.pyswarmignore`` to the directories that ``code=`` ships."""
 
 from __future__ import annotations
 
@@ -90,8 +90,9 @@ class IgnoreRules:
     def above(cls, item: str) -> IgnoreRules:
         """Return the rules that a directory inherits, from as far up as its repository's top. The
         caller has named it, so the rules that would leave it out as a whole do not count."""
-        path, rules = Path(item), cls()
+        path = Path(item)
         top = next((one for one in (path, *path.parents) if (one / ".git").exists()), None)
+        rules = cls(git=_excludes_of(top) if top else ())
         for parent in reversed(path.parents):
             if top is None or parent.is_relative_to(top):
                 rules = rules.within(str(parent))
@@ -127,8 +128,25 @@ def _matching(files: Sequence[_IgnoreFile], path: str, is_directory: bool) -> li
     return [rule for file in files for rule in file.matches(path, is_directory)]
 
 
+def _excludes_of(top: Path) -> tuple[_IgnoreFile, ...]:
+    """Return a repository's ``info/exclude``, and its user's ``core.excludesFile``."""
+    git = top / (_text(top / ".git").removeprefix("gitdir: ") or ".git")  # a file in a worktree
+    git /= _text(git / "commondir")
+    home = Path(os.path.expanduser("~"))
+    user = Path(os.environ.get("XDG_CONFIG_HOME") or home / ".config", "git")
+    config = "\n".join(map(_text, (user / "config", home / ".gitconfig", git / "config")))
+    named = re.findall(r'(?im)^\s*excludesfile\s*=\s*"?([^"#;\n]*)', config)
+    own = os.path.expanduser(named[-1].strip()) if named else user / "ignore"
+    return (*_read(str(top), str(git / "info/exclude")), *_read(str(top), str(own)))
+
+
+def _text(path: Path) -> str:
+    is_readable = os.path.isfile(path) and os.access(path, os.R_OK)
+    return os.fsdecode(path.read_bytes()).strip() if is_readable else ""
+
+
 def _read(directory: str, name: str) -> list[_IgnoreFile]:
-    """Return a directory's ignore file in a list, which is empty if there is none."""
+    """Return an ignore file for a directory in a list, which is empty if there is none."""
     if not os.path.isfile(path := os.path.join(directory, name)):
         return []
     try:

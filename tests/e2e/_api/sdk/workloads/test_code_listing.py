@@ -7,15 +7,27 @@ import os
 import shutil
 import sys
 import zipfile
+from base64 import b64encode
 from types import ModuleType
 
 import pytest
+from cryptography.hazmat.primitives import serialization as formats
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from pyswarm import InvalidArgument, blocking, list_code
 from pyswarm._api.daemon import paths
 from pyswarm._api.daemon.process import DASHBOARD_URL_FILE
 from pyswarm._api.sdk.workloads.code_files import pack
 from pyswarm._core.backups import layout
+
+
+@pytest.fixture(autouse=True)
+def home(tmp_path_factory, monkeypatch):
+    """Hide the Git configuration of whoever runs the tests."""
+    monkeypatch.setenv("HOME", str(path := tmp_path_factory.mktemp("home")))
+    monkeypatch.setenv("USERPROFILE", str(path))
+    monkeypatch.delenv("XDG_CONFIG_HOME", raising=False)
+    return path
 
 
 def create(root, names, text=""):
@@ -124,10 +136,10 @@ def test_patterns_match_both_composed_and_decomposed_accents(tmp_path):
 
 
 @pytest.mark.parametrize("name", [".pyswarmignore.txt", ".PyswarmIgnore"])
-def test_a_misnamed_ignore_file_causes_a_warning(tmp_path, caplog, name):
+def test_a_misnamed_ignore_file_is_refused(tmp_path, name):
     create(tmp_path, f"key {name}", "key")
-    assert listed(tmp_path) == "key"
-    assert f"{name}' has no effect" in caplog.text
+    with pytest.raises(InvalidArgument, match=f"{name}' would have no effect"):
+        listed(tmp_path)
 
 
 def test_an_inner_ignore_file_overrides_an_outer_one(tmp_path):
@@ -152,6 +164,21 @@ def test_gitignore_files_apply_from_the_top_of_the_repository(tmp_path):
     assert listed(shop) == listed(top / "src/shop") == "shop/__init__.py shop/seed.sqlite3"
     create(top, ".pyswarmignore", "!*_pb2.py\nseed.*")
     assert listed(shop) == "shop/__init__.py shop/a_pb2.py"
+
+
+@pytest.mark.parametrize("is_worktree", [False, True])
+def test_the_other_ignore_files_of_git_apply_too(tmp_path, home, is_worktree):
+    top = tmp_path / ("branch" if is_worktree else "main")
+    create(tmp_path, "main/.git/info/exclude", "/shop/local.py\nkept.py")
+    create(tmp_path, "main/.git/worktrees/branch/commondir", "../..\n")
+    create(tmp_path, "branch/.git", "gitdir: ../main/.git/worktrees/branch\n")
+    create(top, "shop/local.py shop/kept.py shop/a.notes shop/b.dump")
+    create(top, ".gitignore", "!kept.py")
+    create(home, ".config/git/ignore", "*.notes")
+    assert listed(top / "shop") == "b.dump kept.py"
+    create(home, ".gitconfig", '[core]\n\texcludesFile = "~/my ignores" # all projects\n')
+    (home / "my ignores").write_text("*.dump")
+    assert listed(top) == "shop/a.notes shop/kept.py"
 
 
 @pytest.mark.parametrize("pattern", ["*", "/*", "build/", "site"])
@@ -186,6 +213,54 @@ def test_a_key_is_refused_in_any_encoding(tmp_path, encoding):
     (tmp_path / "deploy.txt").write_text("-----BEGIN PRIVATE KEY-----\r\nMIIE", encoding)
     with pytest.raises(InvalidArgument, match="look like private keys"):
         pack([tmp_path])
+
+
+def refused(directory, name: str, data: bytes) -> bool:
+    (directory / name).write_bytes(data)
+    try:
+        return not pack([directory])
+    except InvalidArgument as error:
+        return name in error.message
+    finally:
+        (directory / name).unlink()
+
+
+def test_a_key_is_refused_in_der_and_in_base64_but_its_public_half_is_not(tmp_path):
+    der, pem, plain = formats.Encoding.DER, formats.Encoding.PEM, formats.NoEncryption()
+    pkcs8, traditional = formats.PrivateFormat.PKCS8, formats.PrivateFormat.TraditionalOpenSSL
+    older = ec.generate_private_key(ec.SECP256R1()), rsa.generate_private_key(65537, 2048)
+    for key in older:
+        assert refused(tmp_path, "k.der", key.private_bytes(der, traditional, plain))
+    for key in (*older, ed25519.Ed25519PrivateKey.generate()):
+        for lock in plain, formats.BestAvailableEncryption(b"password"):
+            assert refused(tmp_path, "k.der", key.private_bytes(der, pkcs8, lock))
+            encoded = b64encode(key.private_bytes(pem, pkcs8, lock))
+            assert refused(tmp_path, "admin.conf", b"client-key-data: " + encoded)
+        public = key.public_key().public_bytes
+        info = formats.PublicFormat.SubjectPublicKeyInfo
+        assert not refused(tmp_path, "k.der", public(der, info))
+        assert not refused(tmp_path, "k.yml", b64encode(public(pem, info)))
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "is_secret"),
+    [
+        ("env.production", "\ufeff# the shop\n\nDB_PASSWORD=hunter2\n", True),
+        ("prod.env.bak", "export TOKEN=1", True),
+        ("cluster", "kind: Config\nusers:\n- user:\n    token: abcdef.0123456789\n", True),
+        ("credentials", f"[default]\naws_secret_access_key = {'x' * 40}\n", True),
+        ("env.py", "DEBUG=True", False),
+        ("env.example", "DB_PASSWORD=", False),
+        ("env.yml", "# A=1\nname: shop", False),
+        ("build-env.sh", "#!/bin/sh\nset -e\nA=1", False),
+        ("environment.txt", "A=1", False),
+        ("cluster.j2", "kind: Config\nusers:\n- user:\n    token: {{ token }}\n", False),
+        ("model.py", "kind: Config\ntoken: Optional[str]", False),
+        ("s3.py", "client(aws_secret_access_key=key)", False),
+    ],
+)
+def test_credentials_are_told_from_files_that_resemble_them(tmp_path, name, text, is_secret):
+    assert refused(tmp_path, name, text.encode()) == is_secret
 
 
 def test_an_installed_package_brings_the_rest_of_its_distribution(tmp_path):
