@@ -140,7 +140,7 @@ KINDS: dict[str, ProblemKind] = {
         "error",
         "give its calls a timeout and make the function end when it is cancelled, or restart that "
         "process",
-        hidden_as=f"{_WORK} still runs after its cancellation, or a scaling rule hangs",
+        hidden_as=f"{_WORK} is blocked or outlasts its cancellation, or a scaling rule hangs",
     ),
     "work-unowned": ProblemKind("error", hidden_as=f"nobody runs {_WORK}"),
 }

@@ -4,12 +4,14 @@ import asyncio
 import gc
 import subprocess
 import sys
+import threading
 import time
 from dataclasses import dataclass
 
 import pytest
 
 from pyswarm import Cluster, FailedPrecondition, Unavailable
+from pyswarm._api.sdk.leases import singletons
 from pyswarm.executors import CallableExecutor
 from pyswarm.testing import LocalSwarm
 
@@ -84,6 +86,41 @@ def test_a_singleton_whose_loop_stands_still_gives_up_its_lock_until_it_runs(is_
         asyncio.run(take_over())
         home.run(until(lambda: len(starts) > 1))
         home.run(cluster.aclose())
+
+
+def test_a_singleton_that_blocks_its_loop_keeps_its_lock_and_is_reported(monkeypatch):
+    monkeypatch.setattr(singletons, "BLOCKED_S", 0.1)
+    is_blocking, may_continue = threading.Event(), threading.Event()
+
+    async def work(lease):
+        is_blocking.set()
+        may_continue.wait(60)
+        await asyncio.Event().wait()
+
+    async def watch(cluster):
+        async def wait_for(expected):
+            async with asyncio.timeout(60):
+                while True:
+                    problems = (await cluster.health()).problems
+                    if ("event loop is blocked" in str(problems)) == expected:
+                        return
+                    await asyncio.sleep(0.05)
+
+        is_blocking.wait(60)
+        try:
+            await wait_for(True)
+        finally:
+            may_continue.set()
+        await wait_for(False)
+
+    async def main():
+        async with Cluster.init(executor=CallableExecutor()) as cluster:
+            watching = asyncio.get_running_loop().run_in_executor(None, asyncio.run, watch(cluster))
+            async with cluster.singleton("billing", work, ttl=2) as singleton:
+                await watching
+                assert singleton.is_active and singleton.last_error is None
+
+    asyncio.run(main())
 
 
 @pytest.mark.long

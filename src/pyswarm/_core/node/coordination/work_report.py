@@ -20,7 +20,7 @@ from pyswarm._core.store import Reader, Store
 from pyswarm.model import Lock, Resource
 from pyswarm.model.rules.limits import truncated
 from pyswarm.model.rules.problems import Finding
-from pyswarm.model.work import WHOLE, WorkFailure, WorkRecord
+from pyswarm.model.work import BLOCKED, WHOLE, WorkFailure, WorkRecord
 
 FAILING_COUNT, FAILING_S = 3, 5.0
 """A function keeps failing once it has failed this often, over at least this long. That spares a
@@ -201,6 +201,8 @@ def _named(partitions: Sequence[int]) -> str:
 def _overdue(lock: Lock) -> str:
     if lock.overdue and lock.name.startswith(AUTOSCALE_LOCK_PREFIX):
         return "its rule hangs"
+    if BLOCKED in lock.overdue:
+        return "its event loop is blocked"
     return f"{_functions(lock.overdue)} was cancelled but still runs" if lock.overdue else ""
 
 
