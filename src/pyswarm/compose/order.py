@@ -21,8 +21,7 @@ def start_dependencies(
     """Return, for each service, the services that it waits for and the condition for each. In the
     result, every service comes after the services that it waits for.
 
-    Impossible conditions are omitted with a warning: only jobs are ever completed, and services in
-    a cycle would wait forever.
+    Only jobs are ever completed, and services in a cycle would wait forever.
     """
     uses = {
         key: {
@@ -47,10 +46,18 @@ def start_dependencies(
                 conditions[name] = uses[key].pop(name)[1]
             elif name in visited:
                 use, _ = uses[key].pop(name)
-                use.entry.warn(f"{key!r} and {name!r} wait for each other", "leave one of them out")
+                _drop(use, f"{key!r} and {name!r} wait for each other", "leave one of them out")
             else:
                 stack.append(name)
     return dependencies
+
+
+def _drop(use: ObjectUse, problem: str, instead: str) -> None:
+    """Warn about an impossible condition, or refuse it if it would skip a migration."""
+    if use.raw.get("condition") == "service_completed_successfully":
+        use.entry.note(use.entry.refuse(problem, instead))
+    else:
+        use.entry.warn(problem, instead)
 
 
 def _condition(
@@ -58,7 +65,7 @@ def _condition(
 ) -> Condition | None:
     if name not in services:
         if use.raw.get("required", True):
-            use.entry.warn(f"there is no service {name!r} to wait for", "leave it out")
+            _drop(use, f"there is no service {name!r} to wait for", "correct or remove it")
         return None
     if use.raw.get("restart"):
         use.entry.warn(
@@ -70,6 +77,6 @@ def _condition(
         return "running"
     if condition == "completed" and not is_job:
         instead = f"remove 'deploy.mode' and 'restart' from {name!r}"
-        use.entry.warn(f"{name!r} is not a job, so it never completes", instead)
+        _drop(use, f"{name!r} is not a job, so it never completes", instead)
         return None
     return condition

@@ -129,7 +129,6 @@ def test_services_come_after_those_that_they_wait_for() -> None:
         ("[api]", "[web]", "wait for each other"),
         ("[web]", "[]", "wait for each other"),
         ("[cache]", "[]", "there is no service 'cache'"),
-        ("{db: {condition: service_completed_successfully}}", "[]", "never completes"),
     ],
 )
 def test_unsatisfiable_dependencies_are_dropped(web: str, api: str, says: str) -> None:
@@ -137,6 +136,16 @@ def test_unsatisfiable_dependencies_are_dropped(web: str, api: str, says: str) -
     assert len(stack.services) == 4
     assert len(stack.warnings) == 1 and says in stack.warnings[0]
     assert sum(map(len, stack.after.values())) == (1 if api == "[web]" else 0)
+
+
+@pytest.mark.parametrize(
+    ("name", "says"),
+    [("db", "never completes"), ("migrat", "there is no service"), ("web", "wait for each other")],
+)
+def test_a_wait_for_a_completion_is_never_dropped(name: str, says: str) -> None:
+    web = f"{{{name}: {{condition: service_completed_successfully}}}}"
+    with pytest.raises(InvalidArgument, match=says):
+        read(FOUR.format(web=web, api="[]"))
 
 
 def test_missing_optional_dependency_produces_no_warning() -> None:

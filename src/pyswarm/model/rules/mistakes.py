@@ -7,7 +7,6 @@ class Mistake(StrEnum):
     """A client receives warnings only as text, so these phrases must not change."""
 
     NO_PROGRAM = "has nothing to run"
-    LOST_PROGRAM = "has lost its image or command"
     FAILED_SPEC = "was rolled back to a spec that has failed before"
     ALREADY_GOOD = "already has the last spec that is known to have worked"
     REPLACED = "was replaced by a later change"

@@ -78,8 +78,7 @@ def _ignored_proxy_protocol(spec: ServiceSpec) -> Iterator[str]:
 
 def ignored_by_any_swarm(spec: ServiceSpec) -> Iterator[str]:
     """Yield a warning for each setting of a service that Docker's managers ignore too."""
-    yield from senseless_values(spec)
-    yield from ignored_preferences(spec)
+    yield from dict.fromkeys([*senseless_values(spec), *ignored_preferences(spec)])
     for need in spec.task.resources.reservations.generic:
         if need.count < 0:
             yield (
@@ -92,13 +91,13 @@ def ignored_by_any_swarm(spec: ServiceSpec) -> Iterator[str]:
         yield f"service {spec.name}: a failed rollback cannot be rolled back, and pauses instead"
 
 
-def ignored_preferences(spec: ServiceSpec) -> Iterator[str]:
+def ignored_preferences(spec: ServiceSpec, spared: tuple[str, ...] = ()) -> Iterator[str]:
     """Yield a warning for each placement preference that names no label."""
     for preference in spec.task.placement.preferences:
-        if level_of(preference) is None:
+        if level_of(preference) is None and preference.spread.lower() not in spared:
             yield (
-                f"service {spec.name}: the placement preference {preference.spread!r} is ignored; "
-                "spread over node.labels.KEY or engine.labels.KEY"
+                f"service {spec.name}: the placement preference {preference.spread!r} is ignored "
+                "by the scheduler; spread over node.labels.KEY or engine.labels.KEY"
             )
 
 
@@ -106,6 +105,7 @@ def senseless_values(spec: ServiceSpec) -> Iterator[str]:
     """Yield a message for each value that no program means. The Engine API accepts them with a
     warning, since Docker accepts them too."""
     yield from _in_wrong_units(spec)
+    yield from ignored_preferences(spec, ("node.id", "node.hostname"))  # the default spreads so
     if (container := spec.task.container) is None:
         return
     test = container.healthcheck.test if container.healthcheck is not None else ()

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from pyswarm import InvalidArgument
 from pyswarm.model import IPAMOptions
 from support.swarms import one_node
 
@@ -28,6 +29,13 @@ async def test_service_warns_about_ignored_settings(options, warning: str) -> No
         other = await cluster.services.create("other", image="sleeper", ports=["81:81"])
         assert other.warnings == (), "a program on the host's network opens this port itself"
         assert len(web.warnings) == 1 and warning in web.warnings[0]
+
+
+@pytest.mark.parametrize("key", ["zone", "node.label.zone"])
+async def test_a_preference_that_would_not_spread_the_tasks_is_refused(key: str) -> None:
+    async with one_node() as cluster:
+        with pytest.raises(InvalidArgument, match=r"spread over node\.labels\.KEY"):
+            await cluster.services.create("web", image="sleeper", preferences=[f"spread={key}"])
 
 
 async def test_network_warns_about_ignored_settings() -> None:
