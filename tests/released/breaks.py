@@ -41,6 +41,7 @@ def undocumented(breaks: Sequence[Break], changelog: str) -> Iterator[str]:
     table = entry.partition("\n### Breaks\n")[2].partition("\n#")[0]
     lines = [line for line in table.splitlines() if line.startswith("|")][2:]
     rows = [[cell.strip() for cell in re.split(r"(?<!\\)\|", line)[1:-1]] for line in lines]
+    rows = [row for row in rows if not row[0].startswith("**") or any(row[1:])]  # but no headings
     for one in breaks:
         if sum(one.row in row[0] for row in rows) != 1:
             yield f"needs exactly one row in the changelog: {one.row}"

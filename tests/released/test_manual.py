@@ -65,7 +65,7 @@ def test_a_loss_must_be_listed_and_a_listed_item_must_be_lost() -> None:
 
 
 def test_a_break_needs_a_complete_row_in_the_newest_entry() -> None:
-    table = "\n### Breaks\n\n| Did | Gets | Edit |\n| --- | --- | --- |\n"
+    table = "\n### Breaks\n\n| Did | Gets | Edit |\n| --- | --- | --- |\n| **Silent** | | |\n"
     changelog = f"\n## 3.0\n{table}| Uses a | x | y |\n| Uses b | x | |\n| Uses c | x | y |\n"
     changelog += f"\n## 2.0\n{table}| Uses d | x | y |\n"
     assert [*undocumented([Break("Uses a"), Break("Uses b"), Break("Uses d")], changelog)] == [
