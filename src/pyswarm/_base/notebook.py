@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from html import escape
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[object]], caption: str = "") -> str:
@@ -18,6 +17,8 @@ def table(head: Sequence[str], rows: Iterable[Sequence[object]], caption: str = 
 
 def _text(value: object) -> str:
     """Escape markup, and the invisible characters that could hide or reorder the text."""
+    from html import escape  # slow to import, and only a notebook needs it
+
     characters = (c if c.isprintable() or c.isspace() else ascii(c)[1:-1] for c in str(value))
     return escape("".join(characters))
 

@@ -6,6 +6,7 @@ without the extra prints one line that names the missing packages.
 
 from __future__ import annotations
 
+import gc
 import io
 import os
 import signal
@@ -16,10 +17,23 @@ from importlib.util import find_spec
 PACKAGES = {"click": "click>=8.2", "rich": "rich>=13", "yaml": "pyyaml>=6"}
 EXIT_USAGE = 2
 EXIT_TERMINATED = 128 + signal.SIGTERM  # a shell's status for a process that the signal ended
+PAUSE_OBJECTS = 300_000  # more than any command imports
 
 
-def main() -> None:
-    """Run the command line in ``sys.argv``; never returns."""
+def script() -> None:
+    """Run :func:`main` in a process that ends with it. Imports leave little garbage, so collections
+    during them and at the exit would waste a sixth of a short command's time."""
+    thresholds = gc.get_threshold()
+    gc.set_threshold(PAUSE_OBJECTS)
+    try:
+        main(thresholds)
+    finally:
+        gc.freeze()
+
+
+def main(thresholds: tuple[int, ...] = ()) -> None:
+    """Run the command line in ``sys.argv``; never returns. A daemon gives the garbage collector
+    these ``thresholds`` back before its node starts."""
     if os.getpid() == 1:  # in a container: the kernel drops signals without a handler
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(EXIT_TERMINATED))
     if isinstance(sys.stdout, io.TextIOWrapper):  # the locale may not have every character
@@ -27,7 +41,7 @@ def main() -> None:
     try:
         from pyswarm.cli.commands import pyswarm
 
-        pyswarm(prog_name="pyswarm")
+        pyswarm(prog_name="pyswarm", obj=thresholds)
     except ModuleNotFoundError as error:
         if error.name not in PACKAGES:
             raise

@@ -6,12 +6,15 @@ Each command imports what it needs when it runs, so that ``pyswarm --help`` stay
 
 from __future__ import annotations
 
+import gc
 import logging
 import shlex
 import signal
 import time
+from collections import UserDict
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -21,17 +24,9 @@ from pyswarm import __version__
 from pyswarm._io.host.platforms import require_unix
 from pyswarm._io.net.addresses import is_swarm_url
 from pyswarm.cli.address import ON, STALE, TYPED_ADDRESS, connected, default_state_dir
-from pyswarm.cli.backups import SECRET_FILE, backups, restore
-from pyswarm.cli.completion import completion
-from pyswarm.cli.containers import container, execute, inspect, volume
-from pyswarm.cli.credentials import credential
-from pyswarm.cli.events import events
+from pyswarm.cli.backups import SECRET_FILE
 from pyswarm.cli.leads import raise_lead
-from pyswarm.cli.locks import lock
 from pyswarm.cli.names import HAS_FAILED
-from pyswarm.cli.networks import network
-from pyswarm.cli.nodes import node
-from pyswarm.cli.objects import object_group, objects
 from pyswarm.cli.options import AliasGroup
 from pyswarm.cli.output import (
     AS_JSON,
@@ -42,14 +37,6 @@ from pyswarm.cli.output import (
     print_result,
     wants_json,
 )
-from pyswarm.cli.payloads import config, secret
-from pyswarm.cli.queries import COMMANDS as QUERIES
-from pyswarm.cli.services import run, service
-from pyswarm.cli.simulation import simulate
-from pyswarm.cli.stack_commands import stack
-from pyswarm.cli.stats import stats
-from pyswarm.cli.status import logs, ls, ps, status
-from pyswarm.cli.swarm import swarm
 from pyswarm.cli.waiting import waiting_for
 from pyswarm.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
 from pyswarm.model.strings import printable
@@ -59,6 +46,37 @@ if TYPE_CHECKING:
 
 EXIT_REFUSED = 1
 FILE = click.Path(dir_okay=False, path_type=Path)
+MODULES = {
+    "pyswarm.cli.backups": "backups restore",
+    "pyswarm.cli.completion": "completion",
+    "pyswarm.cli.containers": "container exec inspect volume",
+    "pyswarm.cli.credentials": "credential",
+    "pyswarm.cli.events": "events",
+    "pyswarm.cli.locks": "lock",
+    "pyswarm.cli.networks": "network",
+    "pyswarm.cli.nodes": "node",
+    "pyswarm.cli.objects": "object objects",
+    "pyswarm.cli.payloads": "config secret",
+    "pyswarm.cli.queries": "check explain export rebalance whatif",
+    "pyswarm.cli.services": "run service",
+    "pyswarm.cli.simulation": "simulate",
+    "pyswarm.cli.stack_commands": "stack",
+    "pyswarm.cli.stats": "stats",
+    "pyswarm.cli.status": "logs ls ps status",
+    "pyswarm.cli.swarm": "swarm",
+}
+"""The commands that each module defines."""
+
+
+class LazyCommands(UserDict[str, Any]):
+    """Commands by name. The name of a module stands for its command, until that is needed."""
+
+    def __getitem__(self, name: str) -> Any:
+        if isinstance(module := self.data[name], str):
+            values = vars(import_module(module)).values()
+            commands = (one for one in values if isinstance(one, click.Command))
+            self.data[name] = next(one for one in commands if one.name == name)
+        return self.data[name]
 
 
 class SwarmGroup(AliasGroup):
@@ -115,11 +133,9 @@ def _reporting_errors(ctx: click.Context) -> Iterator[None]:
 @click.group(
     cls=SwarmGroup,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
-    commands=[
-        *(swarm, node, service, secret, config, stack, run, events, object_group, objects, lock),
-        *(network, volume, execute, inspect, container, credential),
-        *(status, ls, ps, logs, stats, *QUERIES, simulate, completion, backups, restore),
-    ],
+    commands=LazyCommands(
+        {name: module for module, names in MODULES.items() for name in names.split()}
+    ),
     epilog="Every command has --help. For shell completion of commands and names, see "
     "`pyswarm completion --help`.",
 )
@@ -303,6 +319,8 @@ def daemon(**options: Any) -> None:
 
     from pyswarm.cli import daemon as daemon_process
 
+    if thresholds := click.get_current_context().obj:
+        gc.set_threshold(*thresholds)  # the node tunes the collector itself
     daemon_process.run(options)
 
 

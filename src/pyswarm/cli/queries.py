@@ -304,6 +304,3 @@ def rebalance(
         print_report(result)
     if result.failure:
         raise click.exceptions.Exit(EXIT_FAILED)
-
-
-COMMANDS = (explain, whatif, rebalance, check, export)

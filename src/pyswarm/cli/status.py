@@ -165,9 +165,8 @@ def _problem_lines(health: Health, degraded: Sequence[Mapping[str, Any]]) -> lis
 
 def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any], list[str]]:
     """Describe the state of the swarm, as JSON fields and as lines."""
-    from pyswarm._core.node.members.upgrade import describe_upgrade
     from pyswarm._core.orchestrator.diagnosis import UNHEALTHY_STATES
-    from pyswarm.model.encoding.formats import FORMAT
+    from pyswarm.model.encoding.formats import FORMAT, format_of
     from pyswarm.model.settings.label_settings import AFFECTS_HEALTH
 
     leader = next((manager.hostname for manager in node_status.managers if manager.is_leader), None)
@@ -186,8 +185,11 @@ def _swarm_status(cluster: Cluster, node_status: Status) -> tuple[dict[str, Any]
     since = node_status.stale_since
     no_leader = f"no leader; the state shown is from {format_time(since)}" if since else "no leader"
     awaited = [] if is_stale else _awaited_by_rotation(cluster, nodes)
-    # A manager of 1.5 does not know of newer formats.
-    format, delay = node_status.format, node_status.format_delay or describe_upgrade(nodes)
+    format, delay = node_status.format, node_status.format_delay
+    if not delay and len({format_of(node.description) for node in nodes}) > 1:
+        from pyswarm._core.node.members.upgrade import describe_upgrade
+
+        delay = describe_upgrade(nodes)  # a manager of 1.5 does not know of newer formats
     keys = ("running", "wanted", "error", "reason")
     fields = {
         "managers": [

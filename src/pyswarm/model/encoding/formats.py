@@ -28,11 +28,9 @@ import attrs
 from pyswarm._base.version import __version__
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.encoding.format_gates import RUNS_FORMAT, STATED_FORMAT
-from pyswarm.model.encoding.shared_rows import EncodedRows
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import NodeDescription
 from pyswarm.model.replace import replace
-from pyswarm.model.session import Frontend
 from pyswarm.model.specs import ReplicatedJob, ServiceSpec, with_limit
 
 T = TypeVar("T")
@@ -99,6 +97,8 @@ def within(value: T, format: int) -> T:
     """Return ``value`` with the defaults in all fields newer than ``format``."""
     if format >= FORMAT:
         return value
+    from pyswarm.model.session import Frontend  # few clients need the messages of sessions
+
     if isinstance(value, ReplicatedJob) and format < RUNS_FORMAT:
         return cast("T", with_limit(value))
     if isinstance(value, Frontend) and any(port.is_loopback for port in value.ports):
@@ -119,7 +119,7 @@ def within(value: T, format: int) -> T:
 
 
 def _within_content(content: Any, format: int) -> Any:
-    if isinstance(content, EncodedRows):
+    if hasattr(content, "in_format"):  # rows that many nodes share
         return content.in_format(format, within)
     if isinstance(content, tuple):
         parts = tuple([_within_content(part, format) for part in content])

@@ -17,7 +17,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from functools import cache, lru_cache
-from importlib.resources import files
 from itertools import islice, takewhile
 from zoneinfo import ZoneInfo
 
@@ -149,6 +148,8 @@ def _problem(schedule: Schedule) -> str:
 @cache
 def _portable_zones() -> frozenset[str]:
     """Return the names that every node has. A system's own database may have further ones."""
+    from importlib.resources import files
+
     return frozenset((files("tzdata") / "zones").read_text("ascii").split())
 
 
