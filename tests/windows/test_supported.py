@@ -39,7 +39,6 @@ def test_every_public_name_can_be_imported():
 def test_the_five_parts_print_what_the_manual_shows(tmp_path):
     pattern = r"```python\n(.*?)```\n\n```text\n(.*?)```"
     parts = re.findall(pattern, page("docs/how-to/parts.md"), re.S)
-    parts = [part for part in parts if "FileDirectory" not in part[0]]  # it is refused on Windows
     assert len(parts) == 5
     for text, output in parts:
         assert run(Program("parts.md", text), tmp_path) == output

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import subprocess
 import sys
+from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from pyswarm.testing import LocalSwarm, VirtualEventLoop
 from released.breaks import Break
 from support import documented
 from support.documented import ROOT, Program, previous_case, previous_programs, programs, run
@@ -66,6 +70,24 @@ def test_plan_files_print_what_is_shown() -> None:
 def test_the_parts_print_what_is_shown(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "how-to" / "parts.md").read_text()
     shown = re.findall(r"```python\n(.*?)```\n\n```text\n(.*?)```", page, re.S)
-    assert len(shown) == 6
+    assert len(shown) == 5
     for text, output in shown:
         assert run(Program("docs/parts.md", text), tmp_path) == output
+
+
+def test_the_nightly_singleton_reports_the_missed_night_and_the_next_one() -> None:
+    page = (ROOT / "docs" / "how-to" / "locks.md").read_text()
+    names: dict[str, Any] = {"__name__": "__main__"}
+    exec(next(text for text in documented.BLOCK.findall(page) if "def nightly" in text), names)
+
+    async def main() -> None:
+        async with LocalSwarm(virtual_time=datetime(2027, 1, 1, 1, 59, tzinfo=UTC)) as swarm:
+            await swarm.run_on_managers(
+                lambda cluster: cluster.singleton("nightly", names["nightly"])
+            )
+            await swarm.advance("3m")
+            reports = await (await swarm.leader()).objects(names["Report"]).list()
+            assert [report.name for report in reports] == ["2026-12-31", "2027-01-01"]
+
+    with asyncio.Runner(loop_factory=VirtualEventLoop) as runner:
+        runner.run(main())

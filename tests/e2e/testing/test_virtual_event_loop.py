@@ -465,16 +465,14 @@ RACE = """\
 
 
 @pytest.mark.release
-def test_the_race_in_the_guide_is_caught_and_replayed(example):
-    guide = (ROOT / "docs" / "how-to" / "test.md").read_text()
+def test_a_race_in_the_failover_operator_is_caught_and_replayed(example):
     old, new = ("".join(re.findall(rf"(?m)^[{sign}](.*\n)", RACE)) for sign in "-+")
     operator = example / "failover_operator.py"
     assert old in operator.read_text()
     operator.write_text(operator.read_text().replace(old, new))
 
     # About one seed in a hundred shows the race, and a change of timing moves it to other seeds.
-    seed = re.search(r"(?m)^pytest .* (--swarm-seed=\d+)$", guide)[1]
-    output = run_pytest(f"pytest {seed}", example)
+    output = run_pytest("pytest --swarm-seed=139", example)
     if "= 1 passed in " in output:
         output = run_pytest("pytest -x --swarm-seeds=1000", example)
     failure = re.search(r"AssertionError: version \d+ has the primaries .*", output)[0]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,10 +18,10 @@ HEADINGS = {
 }
 
 
-def others(keys: Keys, kind: type, path: str = "") -> Iterator[tuple[str, str]]:
+def others(keys: Keys, kind: type, path: str = "") -> Iterator[str]:
     for name, key in keys.items():
         if isinstance(key, kind):
-            yield path + name, key.instead
+            yield path + name
         elif isinstance(key, Key):
             yield from others(key.keys, kind, f"{path}{name}.")
 
@@ -46,23 +47,13 @@ def manual_tables() -> str:
     for (heading, keys), root in zip(HEADINGS.items(), roots, strict=True):
         found = rows_by_parent(keys, root)
         lines += [f"### {heading}", "", "| In | Supported keys |", "| --- | --- |", *found, ""]
-    for heading, kind in (
-        ("Ignored keys (with a warning)", Ignored),
-        ("Rejected keys", RejectedKey),
+    lines += ["### Other keys", ""]
+    for introduction, kind in (
+        ("These keys are ignored, with a warning that says what to do instead:", Ignored),
+        ("These keys are rejected:", RejectedKey),
     ):
-        by_advice: dict[str, dict[str, None]] = {}
-        for keys in HEADINGS.values():
-            for name, advice in others(keys, kind):
-                by_advice.setdefault(advice, {})[f"`{name}`"] = None
-        found = [f"| {', '.join(names)} | {advice} |" for advice, names in by_advice.items()]
-        lines += [
-            f"### {heading}",
-            "",
-            "| Key | What to do instead |",
-            "| --- | --- |",
-            *found,
-            "",
-        ]
+        names = {f"`{name}`": None for keys in HEADINGS.values() for name in others(keys, kind)}
+        lines += [textwrap.fill(f"{introduction} {', '.join(names)}.", 130), ""]
     return "\n".join(lines) + "\n"
 
 

@@ -36,6 +36,7 @@ ONLY_NAMED = re.compile(
     r"rollback.*|cap_.*|.*labels|user|groups|hostname|stop_signal|tty|open_stdin|read_only|init"
     r"|hosts|sysctls|dns|ulimits|privileges|oom_score_adj|isolation"
     r"|update_max_failure_ratio|restart_window|update_delay|log_.*|args|plugin|timezone|platforms"
+    r"|restart|update|overlap|tolerations|affinities|max_replicas_per|limit_pids"
 )
 
 
