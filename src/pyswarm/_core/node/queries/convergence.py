@@ -24,6 +24,7 @@ from pyswarm._core.node.queries.waiting import Obstacles, is_waiting_for_placeme
 from pyswarm._core.orchestrator.attempts import counts_attempts, is_searching
 from pyswarm._core.orchestrator.budget import budget_waits, may_free_budget
 from pyswarm._core.orchestrator.conditions import (
+    has_never_run,
     is_cancelled,
     is_paused_for_approval,
     is_pinned,
@@ -32,7 +33,7 @@ from pyswarm._core.orchestrator.conditions import (
 from pyswarm._core.orchestrator.depends_on import awaited_services, rolled_back_dependencies
 from pyswarm._core.orchestrator.diagnosis import no_node_reason
 from pyswarm._core.orchestrator.global_ import occupants, wants_task_on
-from pyswarm._core.orchestrator.job_state import JobState, read_run_status
+from pyswarm._core.orchestrator.job_state import JobState, RunStatus, read_run_status
 from pyswarm._core.orchestrator.moves import is_updating
 from pyswarm._core.orchestrator.own_changes import OwnChange
 from pyswarm._core.orchestrator.rollout import Key, Rollout, settings
@@ -121,7 +122,8 @@ class ConvergenceWatcher:
     def progress(self, view: Reader) -> Steps[Progress]:
         """Return the progress as of the last check, or else compute it from ``view``."""
         if (service := self._uncounted) is not None:
-            yield from compute(_size(view, service), self._count_slots, view, service)
+            count = self._count_run if is_job(service) else self._count_slots
+            yield from compute(_size(view, service), count, view, service)
         return self._progress
 
     def follow(self, own: OwnChange, known: Service | None) -> None:
@@ -161,9 +163,10 @@ class ConvergenceWatcher:
         if service.set_aside:
             reason = f"the service is set aside, because reconciling it failed: {service.set_aside}"
             return Failed(service, reason)
-        if is_job(service):
-            return (yield from self._check_job(view, service, obstacles))
         self._uncounted, size = service, _size(view, service)
+        if is_job(service):
+            is_busy = _has_busy_slot(view, service)
+            return None if is_busy else (yield from self._check_job(view, service, obstacles))
         status = service.update_status
         if is_update_deferred(service):
             self._newest_spec_version = service.spec_version
@@ -243,14 +246,19 @@ class ConvergenceWatcher:
             return None, []
         return None if unfinished else Converged(service, tuple(up_to_date)), unfinished
 
+    def _count_run(self, view: Reader, job: Service) -> RunStatus:
+        """Update the progress of a job, and return the status of its run."""
+        run = read_run_status(view, job)
+        wanted = 0 if run.state is JobState.SCHEDULED else run.wanted
+        self._progress = Progress(wanted, run.completed, _waiting_reasons(view, run.unfinished))
+        self._uncounted = None
+        return run
+
     def _check_job(
         self, view: Reader, service: Service, obstacles: Obstacles
     ) -> Steps[Outcome | None]:
         size = _size(view, service)
-        run = yield from compute(size, read_run_status, view, service)
-        wanted = 0 if run.state is JobState.SCHEDULED else run.wanted
-        reasons = yield from compute(len(run.unfinished), _waiting_reasons, view, run.unfinished)
-        self._progress = Progress(wanted, run.completed, reasons)
+        run = yield from compute(size, self._count_run, view, service)
         last_tasks = tuple([slot[-1] for slot in run.unfinished if slot])
         match run.state:
             case JobState.RUNNING if last_tasks:
@@ -554,6 +562,18 @@ def _is_starting_a_task(view: Reader, service: Service) -> bool:
     newest_first = reversed(view.tasks_of_service(service.id))
     early = [task for task in newest_first if task.state < TaskState.RUNNING and not task.err]
     return any(map(is_starting, early))
+
+
+def _has_busy_slot(view: Reader, job: Service) -> bool:
+    """Like :func:`_is_starting_a_task`, for a replicated job, whose queue may be long."""
+    if is_pinned(job) or has_never_run(job) or awaited_services(view, job):
+        return False
+    iteration = job.job_status.iteration if job.job_status else 0
+    tasks = [task for task in view.tasks_of_service(job.id) if task.job_iteration == iteration]
+    pending, running = TaskState.PENDING, TaskState.RUNNING
+    number = next((t.slot for t in tasks if pending < t.state <= running and is_live(t)), None)
+    slot = [task for task in tasks if task.slot == number]
+    return slot_state(slot) is SlotState.UNDER_WAY and not _StuckSlots(view, job).add(slot)
 
 
 def _lost_canary_note(view: Reader, service: Service) -> str:

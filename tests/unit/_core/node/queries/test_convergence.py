@@ -185,6 +185,19 @@ def test_a_slot_that_completes_twice_does_not_stand_in_for_another() -> None:
     assert awaited_services(store, dependent) == ["s"]
 
 
+def test_a_wait_examines_the_queue_of_a_busy_job_only_for_its_progress(monkeypatch) -> None:
+    job = Service("s", ServiceSpec("job", NEW, ReplicatedJob(3, 3)), spec_version=5)
+    of_job = {"job_iteration": 0, "is_in_replicated_job": True, "desired_state": TaskState.COMPLETE}
+    done = task(0, **of_job, state=TaskState.COMPLETE)
+    store = store_of(job, done, task(1, **of_job), task(2, **of_job, **PENDING))
+    watcher = ConvergenceWatcher(job)
+    with monkeypatch.context() as patched:
+        patched.setattr("pyswarm._core.node.queries.convergence.read_run_status", None)
+        assert watcher.check(store) is None
+    progress = finish(watcher.progress(store))
+    assert (progress.wanted, progress.done) == (3, 1)
+
+
 def test_failed_update_sets_the_error_of_its_task_apart_from_the_rollback() -> None:
     back = service(1, update_status=status(UpdateState.ROLLBACK_COMPLETED, "rollback completed"))
     ended = {"state": TaskState.FAILED, "desired_state": TaskState.SHUTDOWN}
