@@ -52,7 +52,7 @@ def has_lines(expected: list[str], output: str) -> bool:
 def run(line: str, expected: list[str]) -> tuple[int, str]:
     """Return a command's exit code and output. A report is repeated until it has caught up."""
     words, deadline = shlex.split(line), time.monotonic() + START_S
-    if words[0] != "pyswarm" or words[1:3] == ["lock", "run"]:
+    if words[0] != "pyswarm":
         path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
         env = os.environ | {"PATH": path, "no_proxy": "*"}
         process = subprocess.run(words, env=env, capture_output=True, text=True, timeout=START_S)
