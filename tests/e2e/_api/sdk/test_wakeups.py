@@ -1,12 +1,13 @@
 """A commit wakes only the callers that it concerns, and the others miss nothing."""
 
-from contextlib import AsyncExitStack
+from collections import Counter
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 
 import pytest
 import trio
 
-from pyswarm import Cluster, Grants, new_secret
+from pyswarm import Cluster, Grants, LeaseLost, new_secret
 from pyswarm._api.control import server
 from pyswarm._api.sdk.leases import locks
 from pyswarm._api.sdk.object_requests import ObjectRequests
@@ -321,3 +322,37 @@ async def test_watches_that_one_commit_wakes_see_only_what_each_may():
                 for name in "eu-1", "us-1":
                     tx.objects(Report).create(name, Report())
             await shared.update(Report(1))
+
+
+async def test_a_hundred_leases_share_one_poll_and_all_notice_a_suspend(monkeypatch):
+    readings, suspended_s, lease_clock = Counter(), 0, locks.lease_clock
+
+    def counted_clock():
+        def now():
+            readings[now] += 1
+            return real() + suspended_s
+
+        real = lease_clock()
+        return now
+
+    async def hold(number, *, task_status):
+        with suppress(LeaseLost, KeyError):
+            async with cluster.lock(f"lock-{number}", ttl=900):
+                task_status.started()
+                if number < 50 and number % 2 == 0:
+                    raise KeyError  # the poll must outlive the lease that has started it
+                await trio.sleep_forever()
+        ended.append(number)
+
+    ended = []
+    monkeypatch.setattr(locks, "lease_clock", counted_clock)
+    monkeypatch.setattr(locks, "SUSPEND_CHECK_S", 0.001)
+    async with manager() as cluster, trio.open_nursery() as nursery:
+        for number in range(100):
+            await nursery.start(hold, number)
+        await until(lambda: len(ended) == 25)
+        readings.clear()
+        await until(lambda: max(readings.values(), default=0) >= 30)
+        assert len([count for count in readings.values() if count >= 10]) == 1
+        suspended_s = 900
+        await until(lambda: len(ended) == 100)
