@@ -9,6 +9,7 @@ import pytest
 from pyswarm import Cluster, InvalidArgument, ReplicatedJob, RestartCondition
 from pyswarm.cli.output import yaml_of
 from pyswarm.compose import load_stack, merge_files
+from pyswarm.compose.files import ProjectFiles
 from pyswarm.executors import CallableExecutor
 from pyswarm.model import PortConfig
 
@@ -108,6 +109,19 @@ def test_compose_only_keys_are_translated():
 def test_unsupported_keys_are_rejected_with_their_line(keys, says):
     raw = refusal(f"services:\n  app: {{image: x, {keys}}}")
     assert raw.startswith(f"{MAIN}:2: services.app") and says in raw and "\n" not in raw
+
+
+def test_a_file_is_parsed_once_however_many_services_extend_it(monkeypatch):
+    parsed, parse = [], ProjectFiles._parse
+    monkeypatch.setattr(ProjectFiles, "_parse", lambda *args: parsed.append(1) or parse(*args))
+
+    def count(size):
+        parsed.clear()
+        services = (f"s{n}: {{extends: {{file: base.yml, service: a}}}}" for n in range(size))
+        load(f"services: {{{', '.join(services)}}}", {"/app/base.yml": "services: {a: {image: x}}"})
+        return len(parsed)
+
+    assert count(9) == count(1)
 
 
 def test_extends_merges_and_keeps_the_paths_of_the_other_file():
