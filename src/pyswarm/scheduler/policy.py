@@ -21,6 +21,7 @@ from pyswarm.scheduler.ranking.strategy import Strategy, strategy_of
 from pyswarm.scheduler.scheduler import Scheduler
 
 MakeScheduler = Callable[[], Scheduler]  # creates an empty scheduler
+FILTER = "filter:"  # begins the name of a filter in `Swarm.plugins`
 
 
 def scheduler_maker(

@@ -32,6 +32,7 @@ def fields_of(state: ClusterState) -> dict[str, object]:
         "removed_nodes": [index for index, info in enumerate(state.nodes) if info is None],
         "labels": {id: dict(labels) for id, labels in state.settings.labels.items()},
         "global_jobs": list(state.settings.global_jobs),
+        "updating": list(state.settings.updating),
         "policies": {id: attrs.asdict(policy) for id, policy in state.settings.policies.items()},
         "slot_nodes": state.settings.slot_nodes,
         "failures": state.failures.by_task,
@@ -52,6 +53,7 @@ def restore(state: ClusterState, fields: dict[str, Any]) -> dict[str, Task]:
             state.skip_node_index()
         else:
             state.upsert_node(saved.from_text(Node, texts.pop()))
+    state.settings.updating = dict.fromkeys(fields.get("updating", ()))
     global_jobs = dict.fromkeys(fields["global_jobs"])
     for id, labels in fields["labels"].items():
         # The labels are frozen, because the answers of filters are cached by them.

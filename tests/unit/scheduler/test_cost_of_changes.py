@@ -2,6 +2,8 @@
 
 import cProfile
 
+import pytest
+
 from pyswarm.scheduler.base import steps
 from support.scheduler_harness import SchedulerHarness
 
@@ -65,3 +67,24 @@ def test_a_search_outside_full_labels_continues_where_it_paused(monkeypatch):
         return calls(swarm.task, "web")
 
     assert cost(100) < 10 * cost(10)
+
+
+@pytest.mark.parametrize("step", ["start", "update", "wait"])
+def test_a_limit_per_label_costs_the_same_for_each_task(step):
+    def cost(replicas):
+        swarm = Swarm(**{f"n{n}": {"cpus": 2, "labels": {"zone": n % 4}} for n in range(replicas)})
+        limit = {"zone": 1 if step == "wait" else replicas // 4}
+        work = calls(swarm.add, "web", 1, replicas, max_replicas_per=limit)
+
+        def update():
+            old = list(swarm.tasks)
+            with swarm.batch():
+                for id in old:
+                    swarm.update(id)
+            swarm.end(*old)
+
+        work = calls(update) if step == "update" else work
+        assert swarm.where("web").count("n") == 4 * limit["zone"]
+        return work / replicas
+
+    assert cost(200) < 1.5 * cost(20)

@@ -3,7 +3,15 @@
 import pytest
 
 from pyswarm import plan
-from pyswarm.model import Availability, Service, TaskOrigin, TaskState, replace
+from pyswarm.model import (
+    Availability,
+    Service,
+    TaskOrigin,
+    TaskState,
+    UpdateState,
+    UpdateStatus,
+    replace,
+)
 from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.tracking.reservations import room_of
 from pyswarm.testing.placement import node, service
@@ -74,7 +82,8 @@ def stops_during_update(change, origin, filters=(), per_node=2):
     else:
         successor = replace(successor, kept_room=room_of(lost))
     scheduler = Scheduler(filters=filters)
-    scheduler.upsert_service(Service(staying.service_id, new))
+    status = UpdateStatus(UpdateState.UPDATING)
+    scheduler.upsert_service(Service(staying.service_id, new, update_status=status))
     for one in nodes:
         scheduler.upsert_node(replace(one, spec=replace(one.spec, labels={"zone": "a"})))
     scheduler.upsert_task(replace(staying, state=TaskState.RUNNING))

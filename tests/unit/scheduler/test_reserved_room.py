@@ -3,7 +3,17 @@
 import pytest
 
 from pyswarm import service_spec
-from pyswarm.model import Network, NetworkSpec, Service, ServiceSpec, TaskSpec, TaskState
+from pyswarm.model import (
+    Network,
+    NetworkSpec,
+    Service,
+    ServiceSpec,
+    TaskSpec,
+    TaskState,
+    UpdateState,
+    UpdateStatus,
+    replace,
+)
 from pyswarm.model.resources import GenericResource, ResourceRequirements, Resources
 from pyswarm.model.states import TaskOrigin
 from pyswarm.scheduler import Scheduler, pending_task, ready_node
@@ -852,7 +862,26 @@ def test_a_reservation_that_is_lifted_twice_is_not_forgotten():
     swarm.job("batch", 1, on="a")
     swarm.add("big", 2)
     reservations = swarm.scheduler.state.reservations
-    [before] = reservations.of_service("big")
+    [before] = reservations.queued["big"].values()
     for _ in range(2):
         reservations.lift(["big.1"])
     assert reservations.lifted == {"big.1": before}
+
+
+@pytest.mark.parametrize("reason", ["update", "format 12"])
+def test_a_slot_keeps_room_that_its_limit_forbids_only_for_a_rollback(reason):
+    swarm = SchedulerHarness(**{name: {"cpus": 1, "labels": {"zone": "x"}} for name in "ab"})
+    swarm.add("db", 1, on="ab", max_replicas_per={"zone": 1})
+    scheduler, service, old = swarm.scheduler, swarm.services["db"], swarm.tasks["db.2"]
+    if reason == "update":
+        scheduler.upsert_service(replace(service, update_status=UpdateStatus(UpdateState.PAUSED)))
+        scheduler = Scheduler.load(scheduler.dump())
+    else:
+        scheduler.state.settings.format = 12
+    scheduler.remove_task(old.id)
+    waiting = replace(old, id="next", node_id="", state=TaskState.PENDING, kept_room=room_of(old))
+    scheduler.upsert_task(replace(waiting, origin=TaskOrigin.RESTARTED))
+    assert [one.new.kept_room for one in scheduler.schedule(swarm.now)] == [room_of(old)]
+    scheduler.upsert_service(replace(service, update_status=UpdateStatus(UpdateState.COMPLETED)))
+    released = [one.new.kept_room for one in scheduler.schedule(swarm.now)]
+    assert released == ([None] if reason == "update" else [])

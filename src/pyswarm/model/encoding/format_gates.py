@@ -16,4 +16,5 @@ ATTEMPTS_FORMAT = 13  # from here on, the leader keeps a tally of each slot's fa
 JOB_CONDITIONS_FORMAT = 13  # from here on, a job's running task meets an explicit start condition
 LASTING_PAUSE_FORMAT = 13  # from here on, a change that replaces no task resumes no failed update
 DEPLOYED_VERSIONS_FORMAT = 13  # from here on, a stack's files can catch up with a rotation
+KEPT_ROOM_FORMAT = 13  # from here on, a slot keeps its place under filters, and no forbidden room
 OBJECTS_FORMAT = 13  # from here on, new kinds are exact, writes keep a ttl, and shared things stay

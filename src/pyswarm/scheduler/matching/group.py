@@ -123,6 +123,7 @@ class TaskGroup:
         "_name",
         "_has_successors",
         "_is_refused_by_filter",
+        "_is_told_apart",
     )
 
     def __init__(
@@ -159,6 +160,8 @@ class TaskGroup:
         """Whether any task may have an active predecessor. Only the group's turn resets it."""
         self._is_refused_by_filter = False
         """Whether, at its last turn, a custom filter rejected room that was otherwise suitable."""
+        self._is_told_apart = False
+        """Whether a plug-in has read anything in which the tasks of one spec differ."""
         self.keeps_reservations: bool = False
         """Whether each reservation of the tasks stays as it is until its own node changes."""
         self.text: str | None = None

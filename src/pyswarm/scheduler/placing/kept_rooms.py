@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from itertools import islice
 
+from pyswarm.model.encoding.format_gates import KEPT_ROOM_FORMAT
 from pyswarm.model.objects import KeptRoom, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.states import TaskOrigin, TaskState
@@ -88,9 +89,10 @@ class KeptRooms:
 
     def may_keep(self, group: TaskGroup, task: Task) -> Steps[bool]:
         """Return whether a slot keeps its room. The slot loses the room if it must move to another
-        node, or a custom filter rejects its node. If no node admits its new spec, it keeps the room
-        for the rollback."""
-        state, shape, full = self._state, group.shape, self._lastingly_full(group)
+        node, or a custom filter rejects its node. If no node admits it during an update, it keeps
+        the room for the rollback."""
+        state, shape = self._state, group.shape
+        full = state.full_labels(group, is_lasting=True) if group.policy.max_replicas_per else ()
         if task.avoided_nodes:  # it returns if no other node has room
             shape = state.shapes.of(replace(task, tally=None))
 
@@ -106,19 +108,15 @@ class KeptRooms:
                 return True
             if task.origin is not TaskOrigin.UPDATED:
                 return False
+        settings = state.settings
+        is_updating = task.origin is TaskOrigin.UPDATED or task.service_id in settings.updating
+        if not is_updating and settings.format >= KEPT_ROOM_FORMAT:
+            return False
         for other in filter(is_admitted, state.by_id.values()):
             if self._filters_accept(other, group, task):
                 return False
             yield COPY_WORK + len(other.tasks)
         return True
-
-    def _lastingly_full(self, group: TaskGroup) -> Collection[tuple[str, str]]:
-        """Return the label values that other slots fill even after their stopping tasks end."""
-        if not group.policy.max_replicas_per:
-            return ()
-        state, id = self._state, group.service_id
-        kept = (one for one in state.reservations.of_service(id) if not is_queued(one))
-        return state.full_labels(group, (*state.active_tasks_of(id), *kept))
 
     def _filters_accept(self, info: NodeInfo, group: TaskGroup, task: Task) -> bool:
         """Return whether the custom filters accept a node once the slot's earlier task is gone. A

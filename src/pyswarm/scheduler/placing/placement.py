@@ -386,7 +386,7 @@ class GroupPlacement:
             if changed:
                 tree.refresh(changed, score)
             if group.full or not group.levels:
-                full = [value for _, value in group.full]
+                full = {value: None for _, value in group.full}
                 info = yield from tree.top_outside(full, spreads=bool(group.levels))
             else:
                 info = yield from resumed(tree.top)

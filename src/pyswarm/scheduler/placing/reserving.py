@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import chain, groupby
 from math import inf
+from operator import attrgetter
 from typing import NamedTuple
 
 from pyswarm.model.objects import Task
@@ -18,7 +19,7 @@ from pyswarm.model.rules.stored_texts import PREEMPTED_BY
 from pyswarm.scheduler.base.steps import Steps
 from pyswarm.scheduler.matching.group import TaskGroup, Turn, is_job, is_planned_successor
 from pyswarm.scheduler.matching.node import without
-from pyswarm.scheduler.matching.reservation import KEPT, Reservation, is_queued
+from pyswarm.scheduler.matching.reservation import KEPT, Reservation
 from pyswarm.scheduler.matching.shape import Needs, Shape
 from pyswarm.scheduler.placing.answers import SharedAnswers, search_work
 from pyswarm.scheduler.placing.backfill import NEVER, Backfill, is_limited_gang
@@ -27,6 +28,11 @@ from pyswarm.scheduler.placing.placement import Decision
 from pyswarm.scheduler.placing.preemption import Preemption, Waiting, first_group
 from pyswarm.scheduler.placing.rewrites import Rewrites
 from pyswarm.scheduler.tracking.state import ClusterState
+
+_CIRCUMSTANCES = attrgetter(
+    *("created_at", "queued_at", "origin", "replaces", "takes_over", "volume_node", "tally"),
+    *("job_iteration", "spec", "service_labels"),
+)
 
 
 class Refusal(NamedTuple):
@@ -237,7 +243,7 @@ class Reserving:
         two from being one group. Otherwise a long job would reserve every node."""
         if group.policy.is_gang or group.policy.max_replicas_per or group.task.node_id:
             return False
-        siblings = filter(is_queued, self._state.reservations.of_service(group.service_id))
+        siblings = self._state.reservations.queued.get(group.service_id, {}).values()
         return any(one.owner.spec_version == group.task.spec_version for one in siblings)
 
     def is_refused(self, group: TaskGroup) -> bool:
@@ -265,14 +271,27 @@ class Reserving:
         state.keep_pending(group)
         return True
 
+    def answers_for(self, asked: TaskGroup, group: TaskGroup) -> bool:
+        """Return whether ``group`` must get the answers that ``asked`` has just got. That is so for
+        new tasks of one spec that only a limit across nodes keeps from being one group."""
+        if asked.key[:2] != group.key[:2] or asked._is_told_apart:
+            return False
+        if len(asked.tasks) != 1 or len(group.tasks) != 1 or asked.shape is not group.shape:
+            return False
+        return (
+            _CIRCUMSTANCES(asked.task) == _CIRCUMSTANCES(group.task)
+            and not (group.task.replaces or group.task.queued_at or group.policy.is_sticky)
+            and all(map(self._has_no_claim, (asked, group)))
+            and not any(map(self._state.holds_label, (asked, group)))
+        )
+
     def is_plain(self, group: TaskGroup) -> bool:
         """Return whether the shape of a group is all that decides which nodes can take it."""
-        if (
-            group.policy.is_gang
-            or group.has_limits
-            or self._awaited_budget(group)
-            or self._agenda.is_postponed(group)
-        ):
+        return not group.has_limits and self._has_no_claim(group)
+
+    def _has_no_claim(self, group: TaskGroup) -> bool:
+        """Return whether a group waits for nothing but a node, and has no room set aside."""
+        if group.policy.is_gang or self._awaited_budget(group) or self._agenda.is_postponed(group):
             return False
         return self._state.reservations.owners.keys().isdisjoint(group.tasks)
 

@@ -56,7 +56,7 @@ def _hold_back_updates(
         and state.running_predecessor(one.owner)
     }
     for service_id in updated:  # a gang reserves for all its tasks or none
-        for reservation in filter(is_queued, state.reservations.of_service(service_id)):
+        for reservation in list(state.reservations.queued.get(service_id, {}).values()):
             rewrites.rewrite(reservation.owner, decisions, reserved_on="")
 
 

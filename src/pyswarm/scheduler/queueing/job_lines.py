@@ -29,7 +29,6 @@ from pyswarm.scheduler.matching.group import GroupKey, TaskGroup, group_key, is_
 from pyswarm.scheduler.matching.shape import Needs
 from pyswarm.scheduler.placing.placement import Decision
 from pyswarm.scheduler.queueing.parked_jobs import ParkedJobs
-from pyswarm.scheduler.ranking.plugins import Scope
 from pyswarm.scheduler.tracking.state import ClusterState
 
 FRONT_TASKS = 64  # the lines of ordinary jobs share this many once more tasks wait
@@ -233,7 +232,7 @@ def _is_blocking(state: ClusterState, task_id: str, kind: Kind) -> bool:
     group = state.waiting.group_by_task.get(task_id)
     if group is None or task_id in state.reservations.owners or task_id in state.agenda.held_back:
         return False
-    if group._is_refused_by_filter and state.plugins.filter_reads.scope is Scope.TASK:
+    if group._is_refused_by_filter and group._is_told_apart:
         return False  # the filter may accept the next task
     return _kind_of_group(state, group) == kind
 

@@ -22,7 +22,6 @@ from pyswarm.model.replace import replace
 from pyswarm.scheduler.matching.group import group_key
 from pyswarm.scheduler.matching.neighbours import mentions
 from pyswarm.scheduler.placing.placement import Decision
-from pyswarm.scheduler.ranking.plugins import Scope
 from pyswarm.scheduler.tracking.state import ClusterState
 
 _UNIQUE_PARTS = frozenset({"service_id", "service_name", "task.service_id", "task.service_name"})
@@ -221,7 +220,9 @@ def _is_refused(state: ClusterState, job: _Job) -> bool:
 def _inputs_of(state: ClusterState, job: _Job) -> Hashable:
     """Return what the custom filters read of a job, or None if no other job can agree with it."""
     reads, task = state.plugins.filter_reads, next(iter(job.tasks.values()))
-    if reads.scope is Scope.TASK or not _UNIQUE_PARTS.isdisjoint(reads.service_parts):
+    groups = filter(None, map(state.waiting.group_by_task.get, job.tasks))
+    is_told_apart = any(group._is_told_apart for group in groups)
+    if is_told_apart or not _UNIQUE_PARTS.isdisjoint(reads.service_parts):
         return None
     return reads.key(state.waiting.new_group(group_key(task), task)) if reads.service_parts else ()
 

@@ -62,12 +62,17 @@ class Reasons:
             if len(pending.refusals) > 2 * len(state.filters) * len(pending.groups):
                 pending.refusals.clear()  # most of them are about groups that no longer wait
             common = ""  # shared by the groups whose reason depends only on the shape
+            asked, text = None, ""
             for group in groups.values():
                 yield GROUP_WORK
-                if state.filters or group.policy.is_sticky or not self._reserving.is_plain(group):
+                if asked is not None and self._reserving.answers_for(asked, group):
+                    group.full = asked.full
+                elif state.filters or group.policy.is_sticky or not self._reserving.is_plain(group):
                     text = yield from self.text_for(group, verdicts, pending.refusals)
+                    asked = group
                 else:
                     text = common = common or finish(self.text_for(group, verdicts))
+                    asked = None
                 if text == group.text:
                     continue
                 group.text = text

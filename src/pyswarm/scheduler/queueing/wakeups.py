@@ -14,7 +14,6 @@ from pyswarm.scheduler.base.steps import Steps, batches
 from pyswarm.scheduler.matching.group import TaskGroup, Turn, group_key, is_job
 from pyswarm.scheduler.matching.neighbours import mentions
 from pyswarm.scheduler.matching.node import NodeInfo, queued_on, without
-from pyswarm.scheduler.matching.reservation import is_queued
 from pyswarm.scheduler.placing.backfill import Backfill
 from pyswarm.scheduler.placing.placement import Decision
 from pyswarm.scheduler.placing.reserving import Reserving
@@ -170,8 +169,7 @@ class Wakeups:
             elif group.policy.max_replicas_per:
                 was_full = group.full
                 state.note_full_labels(group)
-                own = state.reservations.of_service(group.service_id)
-                may_change = group.full != was_full or any(map(is_queued, own))
+                may_change = group.full != was_full or group.service_id in state.reservations.queued
                 if may_change or any(not state.fit.rejected_by(info, group) for info in freed):
                     self._agenda.add(group)
 

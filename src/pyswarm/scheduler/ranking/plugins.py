@@ -110,7 +110,7 @@ class Reads:
 
     def group(self, group: TaskGroup) -> TaskGroup:
         """Return ``group``, behind a proxy if reading it could still add to the record."""
-        if self.sees_cluster and len(group.tasks) == 1:
+        if self.sees_cluster and group._is_told_apart and len(group.tasks) == 1:
             return group
         return cast("TaskGroup", _Proxy(group, partial(self._read_group, group)))
 
@@ -121,7 +121,7 @@ class Reads:
         return value
 
     def _read_group(self, group: TaskGroup, name: str, value: object) -> object:
-        is_known = self.scope is Scope.TASK and len(group.tasks) == 1
+        is_known = self.scope is Scope.TASK and group._is_told_apart and len(group.tasks) == 1
         if name == "task" and not is_known:
             return _Proxy(value, lambda part, inner: self._read_group(group, f"task.{part}", inner))
         if name not in _OF_SERVICE:
@@ -129,6 +129,7 @@ class Reads:
             if name not in _OF_LOAD and len(group.tasks) > 1:
                 self.newly_split[group.key[0]] = None
             self.sees_cluster |= name == "cluster"
+            group._is_told_apart |= name != "cluster" and name not in _OF_LOAD
         elif name not in self.service_parts:
             self.service_parts[name] = None
         return value
@@ -235,10 +236,7 @@ class GuardedFilter:
         if is_copy or cluster._shown:
             cluster._asked, cluster._is_copy = node, is_copy
         try:
-            if reads.sees_cluster and len(group.tasks) == 1:  # saves two calls for each node
-                answer: object = self._plugin.check(node, group)
-            else:
-                answer = self._plugin.check(reads.node(node), reads.group(group))
+            answer: object = self._plugin.check(reads.node(node), reads.group(group))
         finally:
             cluster._asked, cluster._is_copy = None, False
         if answer is not True and answer is not False:

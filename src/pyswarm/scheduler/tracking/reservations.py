@@ -34,9 +34,10 @@ def holds_room(task: Holder) -> bool:
     return bool(has_resources or host_ports(task))
 
 
-def room_of(task: Task) -> KeptRoom | None:
-    """Return the resources and host ports that an assigned task holds, or None if it holds none."""
-    if not holds_room(task):
+def room_of(task: Task, *, may_be_empty: bool = False) -> KeptRoom | None:
+    """Return the resources and host ports that an assigned task holds, or None if it holds none.
+    Under custom filters even an empty room matters, since it holds the slot's place in a limit."""
+    if not (holds_room(task) or (may_be_empty and task.node_id)):
         return None
     reserved = task.spec.resources.reservations
     published = task.endpoint.ports if task.endpoint is not None else ()
@@ -71,6 +72,7 @@ class Reservations:
 
     ``touch(node, is_freed)`` is called for every node on which that room changes.
     ``may_end(owner, task)`` says whether a reservation's owner may be waiting for a task.
+    ``moved(reservation, node)`` is called when one is put on a node, and with None when it leaves.
     """
 
     _nodes: Mapping[str, NodeInfo]
@@ -78,6 +80,7 @@ class Reservations:
     _agenda: Agenda
     _touch: Callable[[NodeInfo, bool], None]
     _may_end: Callable[[Task, Task], bool]
+    _moved: Callable[[Reservation, NodeInfo | None], None]
     owners: dict[str, Task] = attrs.Factory(dict)
     """All tasks that keep room or have a reservation, by id."""
     kept: dict[str, KeptRoom] = attrs.Factory(dict)  # by the id of the owner
@@ -85,18 +88,21 @@ class Reservations:
     _successors: dict[str, str] = attrs.Factory(dict)  # owners, by the task whose room they keep
     in_force: dict[str, Reservation] = attrs.Factory(dict)  # on their nodes, by their own ids
     lifted: dict[str, Reservation] = attrs.Factory(dict)  # by the id of the owner
+    queued: dict[str, dict[str, Reservation]] = attrs.Factory(dict)
+    """The part of `in_force` that is not kept room, by service id."""
     tentative: dict[str, Reservation] = attrs.Factory(dict)  # a part of `in_force`
     dependent: dict[str, Reservation] = attrs.Factory(dict)  # the part that needs neighbours
 
     # Changes of tasks and nodes
 
-    def note(self, task: Task) -> None:
+    def note(self, task: Task, *, may_be_empty: bool = False) -> None:
         """Update the kept room and the reservation of a task from its latest version."""
         room, node_id = None, ""
         if task.state <= TaskState.PENDING and task.desired_state <= TaskState.COMPLETE:
             room, node_id = task.kept_room, task.reserved_on
         elif task.state > TaskState.RUNNING and task.desired_state is TaskState.READY:
-            room = room_of(task)  # the ended task gets a successor only after its restart delay
+            # The ended task gets a successor only after its restart delay.
+            room = room_of(task, may_be_empty=may_be_empty)
         self._set(task.id, room, node_id)
         if room is not None or node_id:
             self.owners[task.id] = task
@@ -204,10 +210,6 @@ class Reservations:
         self.lifted.pop(task_id, None)
         self._take(RESERVED + task_id)
 
-    def of_service(self, service_id: str) -> list[Reservation]:
-        """Return the reservations of a service that are on their nodes."""
-        return [one for one in self.in_force.values() if one.service_id == service_id]
-
     def is_in_force(self, task_id: str) -> bool:
         """Return whether a task has a reservation that is not lifted."""
         return RESERVED + task_id in self.in_force
@@ -236,6 +238,9 @@ class Reservations:
         """Put a reservation on its node as it is."""
         info = self._nodes[reservation.node_id]
         self.in_force[reservation.id] = reservation
+        self._moved(reservation, info)
+        if not reservation.is_kept:
+            self.queued.setdefault(reservation.service_id, {})[reservation.id] = reservation
         if reservation.is_tentative:
             self.tentative[reservation.id] = reservation
         for node_id in reservation.neighbours.values():
@@ -249,6 +254,10 @@ class Reservations:
         if reservation is not None:
             info = self._nodes[reservation.node_id]
             info._take(reservation)
+            self._moved(reservation, None)
+            queued = self.queued.get(reservation.service_id, {})
+            if queued.pop(reservation_id, None) and not queued:
+                del self.queued[reservation.service_id]
             self.tentative.pop(reservation_id, None)
             for node_id in reservation.neighbours.values():
                 self.dependent.pop(reservation_id, None)

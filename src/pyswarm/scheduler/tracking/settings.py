@@ -18,8 +18,9 @@ class ServiceSettings:
         self.labels: dict[str, Mapping[str, str]] = {}
         self.policies: dict[str, Policy] = {}  # only of the services that have any
         self.slot_nodes: dict[str, tuple[str, ...]] = {}  # of sticky services
-        self.format: int = FORMAT  # of the swarm, which decides whether volumes bind a slot
+        self.format: int = FORMAT  # of the swarm, which decides which rules apply
         self.global_jobs: dict[str, None] = {}
+        self.updating: dict[str, None] = {}  # the services whose update is unfinished
         self.lowest_priority: int = 0
         self.infers_policies: bool = True
         """Whether the ``service_labels`` of tasks apply if their service was never reported."""
@@ -41,6 +42,7 @@ class ServiceSettings:
         self.labels.pop(service_id, None)
         self.unreported.pop(service_id, None)
         self.global_jobs.pop(service_id, None)
+        self.updating.pop(service_id, None)
 
     def replace_policy(
         self, service_id: str, policy: Policy, slot_nodes: tuple[str, ...]

@@ -11,23 +11,23 @@ resources changed; a filter's answer can have changed only for these nodes.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from math import inf
 from operator import attrgetter
 
 from pyswarm._base.arguments import check_type
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.encoding.format_gates import KEPT_ROOM_FORMAT
 from pyswarm.model.objects import Network, Node, Service, Task
 from pyswarm.model.rules.sickness import sickness
 from pyswarm.model.settings.policies import NO_POLICY, STICKY, Policy, parse_policy, policy_of
 from pyswarm.model.specs import GlobalJob, Replicated, ReplicatedJob, ServiceSpec
-from pyswarm.model.states import NodeState, TaskOrigin, TaskState
+from pyswarm.model.states import TaskOrigin, TaskState
 from pyswarm.scheduler.base.changelog import ChangeLog
 from pyswarm.scheduler.matching.filters import Filter, FilterFunction, as_filter
 from pyswarm.scheduler.matching.group import TaskGroup, is_job, queued_at
-from pyswarm.scheduler.matching.node import NodeInfo, without
-from pyswarm.scheduler.matching.reservation import Holder, is_queued, is_set_aside, task_of
+from pyswarm.scheduler.matching.node import NodeInfo, holders, without
+from pyswarm.scheduler.matching.reservation import Holder, is_set_aside, task_of
 from pyswarm.scheduler.matching.shape import network_needs
 from pyswarm.scheduler.matching.units import same_units
 from pyswarm.scheduler.matching.view import ClusterView
@@ -42,7 +42,7 @@ from pyswarm.scheduler.tracking.node_index import NodeIndex
 from pyswarm.scheduler.tracking.reservations import Reservations
 from pyswarm.scheduler.tracking.settings import ServiceSettings
 from pyswarm.scheduler.tracking.shapes import Shapes
-from pyswarm.scheduler.tracking.slots import SlotIndex
+from pyswarm.scheduler.tracking.slots import LabelCounts, SlotIndex, slot_of
 from pyswarm.scheduler.tracking.waiting import WaitingTasks
 
 PENDING, ASSIGNED, READY = TaskState.PENDING, TaskState.ASSIGNED, TaskState.READY
@@ -88,6 +88,7 @@ class ClusterState:
         self._stopping_by_service: dict[str, dict[str, None]] = {}
         self._slots: dict[str, SlotIndex] = {}
         """By service id. An index is created when it is first needed."""
+        self._label_counts: dict[str, LabelCounts] = {}  # likewise
         self._have_run: dict[str, None] = {}  # reported services of which a task has stopped
 
         self.freed: ChangeLog = ChangeLog()
@@ -112,7 +113,7 @@ class ClusterState:
         self.shapes: Shapes = Shapes(self.settings, self.by_id, self._reshape_changed)
         self.fit: Fit = Fit(self.plugins, self.failures, self.by_id, self.sick)
         self.reservations: Reservations = Reservations(
-            self.by_id, self.tasks, self.agenda, self._touch_reserved, self._may_end
+            self.by_id, self.tasks, self.agenda, self._touch_reserved, self._may_end, self._relabel
         )
         self.cluster: ClusterView = ClusterView(self.by_id, self.settings.labels)
         self.cluster._owners = self.reservations.owners
@@ -139,6 +140,11 @@ class ClusterState:
         """Add or update a service, whose labels hold its scheduling policies."""
         is_global_job = isinstance(service.spec.mode, GlobalJob)
         self.settings.add(service.id, service.spec.labels, is_global_job=is_global_job)
+        if service.update_status is not None and not service.update_status.state.has_ended:
+            self.settings.updating[service.id] = None
+        elif service.id in self.settings.updating:
+            del self.settings.updating[service.id]
+            self.review_kept_rooms()
         policy = policy_of(service.spec)
         if policy is not NO_POLICY or service.id in self.settings.policies:
             self.set_policy(service.id, policy, service.slot_nodes if policy.is_sticky else ())
@@ -148,6 +154,7 @@ class ClusterState:
         check_type("service_id", service_id, str, "the id of a service")
         self.settings.remove(service_id)
         self._slots.pop(service_id, None)
+        self._label_counts.pop(service_id, None)
         self._have_run.pop(service_id, None)
         self.waiting.split.pop(service_id, None)
         if service_id in self.settings.policies:
@@ -162,6 +169,7 @@ class ClusterState:
         if self.waiting.group_by_task or self.waiting.preassigned:
             self._changed_policies[service_id] = None
         if old[0] != policy:  # this may change which tasks other services can preempt
+            self._label_counts.pop(service_id, None)
             for task in self.room_holders_of(service_id):
                 self.touch_freed(self.by_id[task.node_id])
 
@@ -250,53 +258,42 @@ class ClusterState:
         return self._slots[service_id]
 
     def note_full_labels(self, group: TaskGroup, planned: Iterable[Holder] = ()) -> None:
-        """Bring ``group.full`` up to date. ``planned`` has further reservations of the service.
-
-        The limits count slots, not tasks. The slot that is being placed is excluded, so that a
-        successor may start beside its predecessor. A slot counts wherever it has a task, even one
-        that is stopping, and wherever room is set aside for it.
-        """
-        if not group.policy.max_replicas_per:
-            return
-        id, slots = group.service_id, self._slots_of(group.service_id)
-        others = (*self.reservations.of_service(id), *planned)
-        is_replacing = slots.shared or group.task.slot in slots.ids
-        if others or is_replacing or self._stopping_by_service.get(id):
-            group.full = self.full_labels(group, (*self.tasks_of(id), *others))
-            return
-        # Each task is a slot of its own, so the nodes' counts suffice. Visiting the tasks for each
-        # new one would make the placement of a large service quadratic.
-        used: Counter[tuple[str, str]] = Counter()
-        most = dict(group.policy.max_replicas_per)
-        for index, count in self.services.get(id, {}).items():
-            for label in most:
-                used[label, self.node_at(index).node.spec.labels.get(label, "")] += count
-        group.full = tuple(sorted(key for key in used if used[key] >= most[key[0]]))
+        """Bring ``group.full`` up to date. ``planned`` has further reservations of the service."""
+        if group.policy.max_replicas_per:
+            group.full = self.full_labels(group, planned)
 
     def full_labels(
-        self, group: TaskGroup, counted: Iterable[Holder]
+        self, group: TaskGroup, planned: Iterable[Holder] = (), *, is_lasting: bool = False
     ) -> tuple[tuple[str, str], ...]:
-        """Return the labels and values at which these holders leave the group's slot no place."""
-        limits = group.policy.max_replicas_per
-        slots: dict[tuple[str, str], dict[tuple[int, int | None], None]] = {}
-        own = group.task.slot, group.task.job_iteration
-        room = None if group.task.origin is TaskOrigin.UPDATED else group.task.kept_room
+        """Return the labels and values at which ``max_replicas_per`` leaves the group's slot no
+        place. With ``is_lasting``, stopping tasks and reservations do not count."""
+        counts, task = self._label_counts_of(group.service_id), group.task
+        room = None if task.origin is TaskOrigin.UPDATED else task.kept_room
         home = self.by_id.get(room.node_id) if room is not None else None
-        for holder in counted:
-            task = task_of(holder)
-            node, slot = self.by_id[holder.node_id].node, (task.slot, task.job_iteration)
-            is_lost = node.state is NodeState.DOWN and (
-                is_set_aside(holder) or task.desired_state > COMPLETE
-            )
-            if not is_lost and slot != own:
-                for label, _ in limits:
-                    value = node.spec.labels.get(label, "")
-                    # Slots that keep room at the same value must not keep each other out for ever.
-                    is_home = home is not None and home.labels.get(label, "") == value
-                    if not (is_home and is_set_aside(holder) and not is_queued(holder)):
-                        slots.setdefault((label, value), {})[slot] = None
-        most = dict(limits)
-        return tuple(sorted(key for key in slots if len(slots[key]) >= most[key[0]]))
+        others = [(one, self.by_id[one.node_id].node) for one in planned]
+        return counts.full_for(
+            task, None if home is None else home.node, others, is_lasting=is_lasting
+        )
+
+    def holds_label(self, group: TaskGroup) -> bool:
+        """Return whether the slot of a waiting task counts for ``max_replicas_per`` already."""
+        is_limited = bool(group.policy.max_replicas_per)
+        return is_limited and slot_of(group.task) in self._label_counts_of(group.service_id).held
+
+    def _label_counts_of(self, service_id: str) -> LabelCounts:
+        if service_id not in self._label_counts:
+            limits = self.settings.policy(service_id).max_replicas_per
+            self._label_counts[service_id] = LabelCounts(limits)
+            counted: list[Holder] = [*self.tasks_of(service_id)]
+            counted += self.reservations.in_force.values()
+            for holder in (one for one in counted if one.service_id == service_id):
+                self._relabel(holder, self.by_id[holder.node_id])
+        return self._label_counts[service_id]
+
+    def _relabel(self, holder: Holder, info: NodeInfo | None) -> None:
+        """Note for ``max_replicas_per`` that a holder is on a node, or on none any more."""
+        if (counts := self._label_counts.get(holder.service_id)) is not None:
+            counts.put(holder, None if info is None else info.node)
 
     def replaced_by(self, tasks: Collection[Task]) -> tuple[int, ...]:
         """Return the node index of each active task of a service that has a successor, either on a
@@ -390,6 +387,8 @@ class ClusterState:
                 self.node_index.leave_class(info)
             self.node_index.remove_names(info)
             info.set_node(node, class_id)
+            for holder in holders(info) if self._label_counts else ():
+                self._relabel(holder, info)
             self.node_index.add_names(info)
         self.touch_freed(info)
         self.touch_altered(info)
@@ -428,11 +427,13 @@ class ClusterState:
         self._note_sickness(info, "")
         self.layout += 1
         self.regroup_sticky()
-        kept = self.reservations.kept
-        if keepers := [id for id, room in kept.items() if room.node_id == node_id]:
-            for group in self.waiting.groups.values():  # these tasks must give up their room
-                if any(id in group.tasks for id in keepers):
-                    self.agenda.add(group)
+        self.review_kept_rooms(node_id)
+
+    def review_kept_rooms(self, node_id: str = "") -> None:
+        """Make the tasks due that keep room, on one node or on any. They may have to give it up."""
+        for id, room in self.reservations.kept.items():
+            if node_id in ("", room.node_id) and id in self.waiting.group_by_task:
+                self.agenda.add(self.waiting.group_by_task[id])
 
     def skip_node_index(self) -> None:
         """Leave the next index unused, as that of a removed node. The indexes break ties."""
@@ -536,7 +537,8 @@ class ClusterState:
             or (task.desired_state is READY and state > RUNNING)
             or task.id in self.reservations.owners
         ):
-            self.reservations.note(task)
+            may_be_empty = bool(self.filters) and self.settings.format >= KEPT_ROOM_FORMAT
+            self.reservations.note(task, may_be_empty=may_be_empty)
         if state is PENDING:
             if task.node_id or task.desired_state > COMPLETE:
                 self.waiting.add_outside_groups(task)
@@ -634,6 +636,7 @@ class ClusterState:
         """Add a task to a node, and update the counters and change logs."""
         if self._slots and task.service_id in self._slots:
             self._slots[task.service_id].add(task)
+            self._relabel(task, info)
         if self.cluster._found or self.cluster._versions:  # saves a call for each task
             self.cluster._forget()
         if info.add(task):
@@ -660,6 +663,7 @@ class ClusterState:
     def _uncount(self, info: NodeInfo, task: Task) -> None:
         if self._slots and task.service_id in self._slots:
             self._slots[task.service_id].remove(task)
+            self._relabel(task, None)
         if task.id in self.jobs:
             del self.jobs[task.id]
             if self.reservations.reserved:
@@ -691,6 +695,7 @@ class ClusterState:
 
     def _recount(self, info: NodeInfo, task: Task) -> None:
         """Adjust the active tasks after a change of the desired state alone."""
+        self._relabel(task, info)
         self.note_load_change(info)
         if self.shapes.on_neighbours:
             self._touch_neighbours(info)

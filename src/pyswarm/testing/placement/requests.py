@@ -13,6 +13,7 @@ import attrs
 
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.base.context import Context
+from pyswarm._core.node.base.plugins import FILTER, plugin_name
 from pyswarm._core.node.handlers import control
 from pyswarm._core.node.handlers.networks import INGRESS
 from pyswarm._core.node.handlers.stacks import with_chosen_versions
@@ -63,13 +64,17 @@ GIVEN = Reason("fleet")
 
 
 def initial_store(
-    nodes: Iterable[Node], tasks: Iterable[Task], networks: Iterable[Network]
+    nodes: Iterable[Node],
+    tasks: Iterable[Task],
+    networks: Iterable[Network],
+    filters: Iterable[object],
 ) -> Store:
     """Return a store without services. The tasks belong to no service until :func:`deploy` creates
     a service with their service name. Until then they hold their resources, but no reconciler
     replaces or removes them."""
     store = Store()
-    store.add_restored("swarm", [Swarm("fleet", format=FORMAT)])
+    plugins = tuple(FILTER + plugin_name(one) for one in filters)
+    store.add_restored("swarm", [Swarm("fleet", format=FORMAT, plugins=plugins)])
     store.add_restored("network", networks)
     store.add_restored("node", nodes)
     store.add_restored("task", map(_unowned, tasks))
