@@ -20,6 +20,10 @@ Steps: TypeAlias = Generator[int | Callable[[], None] | None, None, T]
 STEP_OBJECTS = 500
 """The driver pauses after this many objects, which take 1 to 10 ms."""
 
+COPYING = -1
+"""A step after which the query builds a structure as large as the swarm, such as a scheduler. The
+driver lets only a few such queries proceed at once."""
+
 SERVICE_COST = 10  # examining a service takes as long as this many of its tasks
 
 
@@ -37,19 +41,20 @@ def finish(steps: Steps[T]) -> T:
 
 def begin(steps: Steps[T]) -> tuple[T] | Steps[T]:
     """Run the first step. Return the result in a tuple if that was all, or else the other steps."""
-    objects = 0
+    objects, is_copying = 0, False
     while True:
         try:
             step = next(steps)
         except StopIteration as end:
             return (end.value,)
-        if callable(step):
-            return _resume(step, steps)
-        if (objects := objects + (step or 1)) >= STEP_OBJECTS:
-            return _resume(objects, steps)
+        is_copying |= step == COPYING
+        if callable(step) or (objects := objects + (step or 1)) >= STEP_OBJECTS:
+            return _resume(is_copying, step if callable(step) else objects, steps)
 
 
-def _resume(step: int | Callable[[], None], steps: Steps[T]) -> Steps[T]:
+def _resume(is_copying: bool, step: int | Callable[[], None], steps: Steps[T]) -> Steps[T]:
+    if is_copying:
+        yield COPYING
     yield step
     return (yield from steps)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from typing import TypeVar
 
 import trio
@@ -19,6 +19,9 @@ T = TypeVar("T")
 VERSIONS_MAX = 3
 """The versions of the store that paused reads keep. Each may cost a copy of its tables."""
 
+COPIES_MAX = 2
+"""The paused reads that build a structure as large as the swarm. The others wait in turn."""
+
 
 class Pacer:
     """Lets the computations of one node take turns. After its first step, each waits until the
@@ -28,6 +31,7 @@ class Pacer:
     def __init__(self) -> None:
         self._loop_turn = trio.Lock()
         self._thread_turn = trio.Lock()
+        self._copies = trio.Semaphore(COPIES_MAX)
         self._versions: Counter[int] = Counter()  # with the number of reads that keep each
         self._waiting_reads = trio.lowlevel.ParkingLot()
 
@@ -65,7 +69,8 @@ class Pacer:
     async def run_counted(self, steps: Steps[T]) -> tuple[T, int]:
         """Like :meth:`run`, but also return the number of objects that were handled."""
         objects, pause_at = 0, budget.STEP_OBJECTS
-        with closing(steps):
+        is_copying = False
+        try:
             while True:
                 try:
                     step = next(steps)
@@ -73,9 +78,23 @@ class Pacer:
                     return end.value, objects
                 if callable(step):
                     await self._call(step)
+                elif step == budget.COPYING:
+                    if not is_copying:
+                        await self._begin_copy()
+                        is_copying = True
                 elif (objects := objects + (step or 1)) >= pause_at:
                     pause_at = objects + budget.STEP_OBJECTS
                     await self.pause()
+        finally:
+            if is_copying:
+                self._copies.release()
+            steps.close()
+
+    async def _begin_copy(self) -> None:
+        try:
+            self._copies.acquire_nowait()
+        except trio.WouldBlock:
+            await self._copies.acquire()
 
     async def _call(self, function: Callable[[], None]) -> None:
         if simulated_clock() is not None:  # the end of a thread would change the history

@@ -1,13 +1,18 @@
 """However many reads pause beside writes, they keep only a few versions of the store."""
 
+import gc
 from dataclasses import dataclass
+from functools import partial
+from weakref import WeakSet
 
 import pytest
 import trio
 
-from pyswarm._api.sdk.pacer import VERSIONS_MAX
+from pyswarm._api.sdk.pacer import COPIES_MAX, VERSIONS_MAX
 from pyswarm._base import steps
 from pyswarm._core.store.view import View
+from pyswarm.scheduler import Scheduler
+from pyswarm.testing import LocalSwarm
 from support.swarms import one_node
 
 pytestmark = pytest.mark.virtual_time
@@ -72,3 +77,45 @@ async def test_paused_reads_beside_writes_share_a_few_versions(read, monkeypatch
         monkeypatch.undo()
     assert VERSIONS_MAX <= most <= VERSIONS_MAX + 1  # the first step of a read needs one more
     assert not versions
+
+
+async def test_a_hundred_waits_keep_only_a_few_schedulers_without_the_collector(monkeypatch):
+    explained, most, load = WeakSet(), 0, Scheduler.warm
+
+    def counted(scheduler, now):
+        nonlocal most
+        explained.add(scheduler.state.waiting)
+        most = max(most, len(explained))
+        return load(scheduler, now)
+
+    async with one_node() as cluster:
+        service = await cluster.services.create(
+            "web", image="web", replicas=20, constraints=["node.labels.zone==none"]
+        )
+        monkeypatch.setattr(steps, "STEP_OBJECTS", 10)
+        monkeypatch.setattr(Scheduler, "warm", counted)
+        gc.disable()
+        try:
+            async with trio.open_nursery() as nursery:
+                for _ in range(100):
+                    nursery.start_soon(partial(service.wait_converged, check=False))
+        finally:
+            gc.enable()
+    assert 0 < most <= 2 * COPIES_MAX
+
+
+async def test_following_a_large_update_takes_few_steps():
+    async def serve(task):
+        await trio.sleep_forever()
+
+    async def count_steps(replicas):
+        async with LocalSwarm(1, 0, images={"web": serve}, virtual_time=True) as swarm:
+            create = swarm.managers[0].services.create
+            web = await create("web", image="web", replicas=replicas, update_delay=0.001)
+            await web.wait_converged()
+            await web.update(env={"A": "1"})
+            seen = [step async for step in web.update_progress()]
+        assert seen[-1].done == replicas
+        return len(seen)
+
+    assert await count_steps(100) < 2 * await count_steps(25)

@@ -8,7 +8,7 @@ steps are plain values, which the caller renders.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from math import ceil
+from math import ceil, inf
 from typing import TYPE_CHECKING
 
 import attrs
@@ -28,6 +28,9 @@ if TYPE_CHECKING:
 
 VERIFY_EVERY_S = 1.0  # the interval between steps while no commit arrives
 SLOTS_SHOWN_MAX = 20  # the most slots that one step lists
+PAUSE_PER_SLOT_S = 0.0005
+"""A step reads all slots, so a step for each commit would make following an update quadratic. The
+steps of a large service are therefore this far apart."""
 
 
 @exported_by("pyswarm")
@@ -87,6 +90,7 @@ class UpdateSource:
         self._id = service.id
         self._watcher = backend.convergence_watcher(service, monitored=True)
         self._last: UpdateStep | None = None
+        self._next_at = -inf
 
     async def open(self) -> None:
         """Wait until the store is up to date. Raises ``FailedPrecondition`` on a worker."""
@@ -98,9 +102,13 @@ class UpdateSource:
             return None
         backend = self._backend
         while True:
+            if trio.current_time() < self._next_at:
+                await trio.sleep_until(self._next_at)
             backend.check_alive()
             async with backend.open_view() as view:
                 step = await backend.run_steps(self.current_step(view, backend.cluster_time()))
+            if step.total > SLOTS_SHOWN_MAX:
+                self._next_at = trio.current_time() + PAUSE_PER_SLOT_S * step.total
             if step != self._last:
                 self._last = step
                 return (step,)

@@ -6,12 +6,13 @@ managers with the same strategy and filters give the same answer at the same ver
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Mapping, Sequence
 from itertools import filterfalse
 
 import attrs
 
-from pyswarm._base.steps import SERVICE_COST, Steps, compute
+from pyswarm._base.steps import COPYING, SERVICE_COST, Steps, compute
 from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.attempts import suspect_ahead
 from pyswarm._core.orchestrator.budget import budget_waits
@@ -76,6 +77,8 @@ class TaskExplainer:
     def _load(self) -> Steps[Explainer]:
         placer = Placer(self._view, self._now, self._make_scheduler, in_steps=True)
         placer.parks_jobs = False  # the scheduler must know every waiting task
+        weakref.finalize(self, placer.scheduler._discard)
+        yield COPYING
         yield from placer.loading
         return Explainer(placer.scheduler)
 
@@ -123,6 +126,7 @@ def _held_back_note(view: Reader, task: Task) -> str:
 def load_allocator(view: Reader) -> Steps[Allocator]:
     """Return an allocator for questions, which change it."""
     allocator = Allocator(view, 0.0, in_steps=True)
+    yield COPYING
     yield from allocator.loading
     return allocator
 
