@@ -1,13 +1,14 @@
-"""The time to import pyswarm, to use it as a client and to start a swarm, beside docker-py.
+"""The time to import pyswarm, to start a swarm and to run a command, beside a release.
 
-Each figure is the median CPU time of new interpreters with warm bytecode, minus that of an
-interpreter that does nothing. The programs take turns, so that a slow moment affects all alike.
+Each figure is the median CPU time of new interpreters with warm bytecode, from start to exit.
+The programs take turns, so that a slow moment affects all alike.
 """
 
 from __future__ import annotations
 
 import importlib.util
 import os
+import resource
 import subprocess
 import sys
 import tempfile
@@ -16,14 +17,14 @@ from statistics import median
 
 import harness
 from harness import Row, row
-from pyswarm import CallableExecutor
+from harness.releases import LAST_RELEASE, source_of
 from pyswarm.blocking import Cluster
 
 START = """
 import trio, pyswarm
 
 async def main():
-    async with pyswarm.Cluster.init(executor=pyswarm.CallableExecutor({})) as cluster:
+    async with pyswarm.Cluster.init() as cluster:
         await cluster.nodes.list()
 
 trio.run(main)
@@ -35,60 +36,50 @@ from pyswarm.blocking import Cluster
 with Cluster.connect(sys.argv[1]) as cluster:
     cluster.services.list()
 """
-COMMAND = """
-import contextlib, io, sys
-from pyswarm.cli import main
-
-sys.argv = ["pyswarm", "ls", "--on", sys.argv[1]]
-with contextlib.redirect_stdout(io.StringIO()):
-    try:
-        main()
-    except SystemExit as end:
-        assert not end.code
-"""
 PROGRAMS = {
-    **{code: code for code in ("import docker", "import trio", "import pyswarm")},
+    **{code: code for code in ("pass", "import docker", "import trio")},
     "from pyswarm import Cluster": "from pyswarm import Cluster",
     "connect and list services": CLIENT,
-    "pyswarm ls": COMMAND,
-    "start and stop a swarm in memory": START,
-    **{f"import pyswarm.{part}": f"import pyswarm.{part}" for part in ("scheduler", "raft", "cli")},
+    "import, Cluster.init() and exit": START,
 }
-REPORT = """
-import sys, time
-print(time.process_time(), sum(name.startswith("pyswarm") for name in sys.modules))
-"""
+COMMANDS = ("ls", "status", "node ls", "run true")
 
 
-def run(code: str, environment: dict[str, str], socket: str) -> tuple[float, int]:
-    """Return the CPU seconds of an interpreter that runs ``code``, and its pyswarm modules."""
-    output = subprocess.check_output([sys.executable, "-c", code + REPORT, socket], env=environment)
-    seconds, modules = output.split()
-    return float(seconds), int(modules)
+def cpu_seconds(arguments: list[str], environment: dict[str, str]) -> float:
+    """Return the CPU time of an interpreter with these arguments, including its exit."""
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    subprocess.check_output([sys.executable, *arguments], env=environment, stdin=subprocess.DEVNULL)
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
 
-def measure(runs: int = 11) -> Iterator[Row]:
-    programs = {"": "", **PROGRAMS}
-    if importlib.util.find_spec("docker") is None:
-        del programs["import docker"]
+def measure(runs: int = 7, against: str = LAST_RELEASE) -> Iterator[Row]:
     with (
         tempfile.TemporaryDirectory() as cache,
         tempfile.TemporaryDirectory() as state,
-        Cluster.open_or_init(state, shared=True, executor=CallableExecutor()) as cluster,
+        source_of(against) as other,
+        Cluster.open_or_init(state, shared=True) as cluster,
     ):
-        cluster.services.create("web", image="none", replicas=0)
+        cluster.services.create("web", command=["true"], replicas=0)
         socket = f"unix://{state}/control.sock"
-        environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": cache}
-        modules = {name: run(code, environment, socket)[1] for name, code in programs.items()}
-        turns = [
-            {name: run(code, environment, socket)[0] for name, code in programs.items()}
-            for _ in range(runs)
+        here = {**os.environ, "PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": cache}
+        programs = {name: (["-c", code, socket], here) for name, code in PROGRAMS.items()}
+        if importlib.util.find_spec("docker") is None:
+            del programs["import docker"]
+        for words in COMMANDS:
+            arguments = ["-m", "pyswarm", "--on", socket, *words.split()]
+            programs[words] = arguments, here
+            programs[f"{words} before"] = arguments, {**here, "PYTHONPATH": str(other)}
+        _, *turns = [  # the first turn compiles the bytecode
+            {name: cpu_seconds(*program) for name, program in programs.items()}
+            for _ in range(runs + 1)
         ]
-    costs = {name: median(turn[name] - turn[""] for turn in turns) for name in programs if name}
-    peer = costs.get("import docker")
-    for name, cost in costs.items():
-        ratio = {"times_docker_py": cost / peer} if peer else {}
-        yield row(name, cost * 1e3, "ms", f"median of {runs}", modules=modules[name], **ratio)
+    costs = {name: median(turn[name] for turn in turns) for name in programs}
+    for name in [name for name in PROGRAMS if name in costs]:
+        yield row(name, costs[name] * 1e3, "ms", "programs")
+    for words in COMMANDS:
+        ratio = median(turn[words] / turn[f"{words} before"] for turn in turns)
+        yield row(f"pyswarm {words}", costs[words] * 1e3, "ms", f"against {against}", ratio=ratio)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """Every parser of external input, with valid inputs of any size.
 
 ``right`` holds valid inputs to corrupt, because random bytes rarely pass the first check.
-``many(n)`` is an input with ``n`` parts, for ``benchmarks/interfaces/parser_growth.py``.
+``many(n)`` is an input with ``n`` parts, for ``python benchmarks features``.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ def test_the_entry_point_lists_every_benchmark():
 
 @pytest.mark.release
 def test_the_usage_shows_a_command_that_runs():
-    assert output_of(BENCHMARKS, "ipam", "--help").startswith("usage: python benchmarks ipam")
+    assert output_of(BENCHMARKS, "tls", "--help").startswith("usage: python benchmarks tls")
 
 
 @pytest.mark.release
@@ -64,6 +64,13 @@ def test_database_benchmark_completes_all_steps(tmp_path):
         row["what"] for row in rows if row["value"]
     }
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.release
+def test_features_compares_the_growth_of_a_row_with_that_of_its_work():
+    output = output_of(BENCHMARKS, "features", "--only", "ipam: allocate addresses", "--json")
+    (row,) = json.loads(output)["rows"]
+    assert row["value"] == pytest.approx(row["ms_at_10n"] / row["ms"] / 10, abs=0.01)
 
 
 @pytest.mark.release
