@@ -173,7 +173,8 @@ for name, keywords in {
     "a gang": {"gang": True},
     "with two preferences": {"preferences": ["spread=node.labels.rack", "spread=node.labels.x"]},
 }.items():
-    cases.add("scheduler", f"place {name}", 10)(partial(place, keywords))
+    size = 10 if "gang" in keywords else 20  # a gang has at most 1,000 tasks
+    cases.add("scheduler", f"place {name}", size)(partial(place, keywords))
 
 
 @cases.add("scheduler", "place one task in each call", 20)
