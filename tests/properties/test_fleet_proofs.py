@@ -5,6 +5,7 @@ would place them. Some are on nodes that no longer admit them.
 """
 
 import random
+from collections import Counter
 from contextlib import suppress
 from itertools import combinations
 
@@ -182,6 +183,56 @@ def check_losses(seed):
     return check_bounds(fleet.lose(*lost)._step) or bool(is_proved)
 
 
+def crowded_fleet(rng):
+    """Return a fleet whose services have several tasks on the node n0."""
+    names, specs, existing, used = [f"n{i}" for i in range(4)], [], [], Counter()
+    for name in NAMES[: rng.randint(1, 3)]:
+        hosts = ["n0"] * rng.choice([1, 2, 2, 3, 4]) + rng.choices(names[1:], k=rng.randint(0, 3))
+        keys = {"replicas": len(hosts), "reserve_cpu": rng.choice([1, 1, 2])}
+        for chance, more in (
+            (0.6, {"preferences": ["spread=node.labels.zone"]}),
+            (0.3, {"update_parallelism": 2}),
+            (0.4, {"update_order": "start-first"}),
+            (0.3, {"max_unavailable": rng.choice([1, 1, 2])}),
+            (0.25, {"priority": 1}),
+            (0.05, {"max_replicas_per": {"zone": len(hosts)}}),
+            (0.04, {"gang": True}),
+        ):
+            keys |= more if rng.random() < chance else {}
+        specs.append(service_spec(name, image="app:1", **keys))
+        existing += [{"service": name, "node": host} for host in hosts]
+        used.update(hosts * keys["reserve_cpu"])
+    free = rng.choice([[1, 2, 3], [3, 4, 6], [12]])
+    nodes = [
+        {"name": n, "cpus": used[n] + rng.choice(free), "labels": {"zone": rng.choice("ab")}}
+        for n in names
+    ]
+    listed = [{"name": spec.name, "replicas": spec.mode.replicas} for spec in specs]
+    given = parse_plan({"nodes": nodes, "services": listed, "existing": existing})
+    filters = [rng.choice(FILTERS)] * (rng.random() < 0.15)
+    strategy = rng.choice(["spread"] * 4 + ["binpack", "least-fragmentation"])
+    return p.fleet(given.nodes, specs, existing=given.existing, filters=filters, strategy=strategy)
+
+
+def check_one_drain(seed):
+    """Compare the results of a drain with those of a search that takes no shortcut."""
+
+    def results():
+        step = fleet.drain("n0", graceful=True)._step
+        placed = (filter(is_placed, store.tasks()) for store in every_result(step))
+        places = {frozenset((t.service_id, t.slot, t.node_id) for t in each) for each in placed}
+        return places, step.is_certain or step._search.is_complete
+
+    fleet = crowded_fleet(random.Random(seed)).settled()
+    found, is_complete = results()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("pyswarm.testing.placement.history.may_depend_on_timing", lambda *_: True)
+        patch.setattr(timing, "_only_places_tasks", lambda _: False)
+        patch.setattr(timing, "_can_affect_placement", lambda *_: True)
+        assert not is_complete or results()[0] <= found
+    return is_complete
+
+
 def check_release(seed):
     fleet, services = random_fleet(rng := random.Random(seed))
     specs = []
@@ -199,6 +250,8 @@ def check_release(seed):
         (check_drains, 18),  # the waiting tasks do not fit on the returning nodes
         (check_drains, 40),  # an unwanted neighbour blocks a node
         (check_drains, 46),  # a victim waits, although it had no task on the drained nodes
+        (check_one_drain, 9),  # the further tasks of two services compete for the nodes
+        (check_one_drain, 36),  # two further tasks of a service leave together or one by one
         (check_losses, 3333),  # a victim has more tasks in a zone than its limit allows
         (check_release, 189),  # the previous run of a job still holds its room
         (check_release, 415),  # an update finds no room despite its priority
@@ -209,7 +262,7 @@ def test_nothing_false_is_proved_in_a_known_difficult_case(check, seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("check", [check_drains, check_losses, check_release])
+@pytest.mark.parametrize("check", [check_drains, check_one_drain, check_losses, check_release])
 @pytest.mark.seeds("seed", range(8), others=pytest.mark.release)
 def test_what_is_proved_holds_in_every_order(check, seed):
     assert sum(check(10 * seed + offset) for offset in range(10))

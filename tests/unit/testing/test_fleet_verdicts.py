@@ -130,6 +130,29 @@ def test_the_drains_of_an_ordinary_fleet_are_proved(seed, fullness):
     mixed_fleet(seed, fullness).assert_drains()
 
 
+def shared_gpus(**model):
+    """Return a fleet in which the other tasks are enough to fill the nodes with GPUs."""
+    nodes = [
+        placement.node(f"{zone}{i}", cpus=4, labels={"zone": zone}, generic={"gpu": 4 * (i == 4)})
+        for zone in "abc"
+        for i in range(5)
+    ]
+    others = [
+        placement.service(name, replicas=6, reserve_cpu=1, max_unavailable=1) for name in "xyz"
+    ]
+    keys = {"replicas": 5, "reserve_cpu": 0.5, "generic": {"gpu": 1}, **model}
+    return placement.fleet(nodes, [placement.service("model", **keys), *others])
+
+
+def test_a_rolling_reboot_whose_tasks_leave_in_sequence_needs_no_search(monkeypatch):
+    monkeypatch.setattr("pyswarm.testing.placement.drains.RollingSearch.step", None)
+    shared_gpus().assert_drains()
+
+
+def test_a_priority_allows_a_proof_although_the_other_services_have_budgets():
+    shared_gpus(priority=1).assert_survives("zone")
+
+
 @pytest.mark.parametrize("cause", ["paused", "lower limit", "gang", "zone"])
 def test_a_drain_fails_if_a_waiting_task_may_not_simply_return(cause):
     def web(**more):

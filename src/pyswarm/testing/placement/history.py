@@ -116,7 +116,8 @@ class Step:
     def _settle(self, preview: Preview, index: int, action: Action) -> None:
         first = len(preview.commits)
         preview.settle(action)
-        if self._first_race is None and may_depend_on_timing(action, preview.commits[first:]):
+        commits = preview.commits[first:]
+        if self._first_race is None and may_depend_on_timing(action, commits, preview):
             self._first_race = index, first
 
     # Other orders of events
