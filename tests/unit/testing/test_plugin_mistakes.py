@@ -67,12 +67,19 @@ def test_a_name_may_break_ties():
 def test_a_filter_that_raises_for_every_node_must_be_expected(make):
     made = make(NODES, WEB, filters=[lambda node, group: node.labels["sdd"] == "1"])
     for because in ("", "rejected by filter", "sdd"):
-        with pytest.raises(AssertionError, match="raises for every node") as caught:
+        with pytest.raises(AssertionError, match="fails for every node") as caught:
             p.assert_pending(made, "web", because=because)
         assert isinstance(caught.value.__cause__, KeyError)
     p.assert_pending(made, "web", because="KeyError: 'sdd'")
     with pytest.raises(AssertionError, match="expected them to wait because of"):
         p.assert_pending(made, "web", because="KeyError: 'gpu'")
+
+
+@pytest.mark.parametrize("make", [p.fleet, plan])
+def test_a_filter_that_forgets_to_return_does_not_explain_pending_tasks(make):
+    made = make(NODES, WEB, filters=[lambda node, group: None])
+    with pytest.raises(AssertionError, match=r"fails for every node .*the result is None"):
+        p.assert_pending(made, "web")
 
 
 def test_a_filter_may_raise_for_some_nodes_or_for_tasks_that_wait_anyway():
