@@ -11,7 +11,7 @@ import pytest
 import trio
 import trio.testing
 
-from pyswarm import Cluster, MemoryNetwork, ProcessExecutor
+from pyswarm import Cluster, MemoryNetwork, ProcessExecutor, service_spec
 from pyswarm._api.sdk import Blocked, Converged, Failed
 from pyswarm._core.node.queries.whatif import AddService, ChangeService, Drain, Lose, Remove, Scale
 from pyswarm.errors import Compacted, DeadlineExceeded, FailedPrecondition, NotFound, Unavailable
@@ -324,6 +324,21 @@ async def test_status_check_and_swarm_settings_reflect_the_swarm() -> None:
         assert swarm.root_ca.key == b""
         assert (await cluster.join_token("manager")).startswith("SWMTKN-1-")
         assert await cluster.join_token(Role.MANAGER) == await cluster.join_token("manager")
+
+
+@pytest.mark.parametrize("change", [AddService, ChangeService])
+async def test_what_if_finds_objects_by_name(change: Any) -> None:
+    async with one_node() as cluster:
+        await cluster.secrets.create("token", b"1")
+        await cluster.configs.create("settings", b"2")
+        await cluster.networks.create("back")
+        if change is ChangeService:
+            await converged(await cluster.services.create("web", image="sleeper"))
+        named = {"env_secrets": {"TOKEN": "token"}, "configs": ["settings"], "networks": ["back"]}
+        plan = await cluster.plan(change(service_spec("web", image="sleeper", **named)))
+        assert plan.placement.counts("web") == {"node-1": 1}
+        with pytest.raises(NotFound, match="tokn"):
+            await cluster.plan(change(service_spec("web", image="sleeper", secrets=["tokn"])))
 
 
 async def test_what_if_changes_nothing() -> None:

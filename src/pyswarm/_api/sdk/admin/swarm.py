@@ -25,12 +25,13 @@ from pyswarm._api.sdk.backends.protocols import (
 from pyswarm._api.sdk.events import without_secrets
 from pyswarm._api.sdk.handles import Handle
 from pyswarm._api.sdk.workloads.last_lines import all_with_last_lines, with_last_lines
+from pyswarm._api.sdk.workloads.service_arguments import resolve_references
 from pyswarm._base.arguments import check_type
 from pyswarm._base.env import Rng
 from pyswarm._base.steps import Steps, compute
 from pyswarm._io.clock import loop_entropy
 from pyswarm.errors import InvalidArgument, OutOfSequence, shown
-from pyswarm.model import Role, Service, Swarm, SwarmSpec, Task
+from pyswarm.model import Role, Service, ServiceSpec, Swarm, SwarmSpec, Task
 from pyswarm.model.labels import with_user_labels
 from pyswarm.model.parse import parse_bytes
 from pyswarm.model.requests import UpdateSwarm
@@ -198,6 +199,8 @@ async def plan(
 ) -> core.WhatIf:
     """Return what ``changes`` would do. The decisions are made on a copy of the state."""
     rng = Rng(int.from_bytes(loop_entropy(8), "big"))
+    if isinstance(changes, Sequence):
+        changes = [await _with_ids(backend, change) for change in changes]
 
     def predict(store: Store) -> Steps[core.Prediction]:
         now, make_scheduler = backend.cluster_time(), backend.make_scheduler
@@ -213,6 +216,13 @@ async def plan(
 
     prediction = await backend.read_in_steps(predict)
     return await backend.run_steps(prediction.settled_result())
+
+
+async def _with_ids(backend: StoreBackend, change: Any) -> Any:
+    """Look up the objects that a hypothesis's spec names, as ``services.create`` would."""
+    if not isinstance(getattr(change, "spec", None), ServiceSpec):
+        return change
+    return attrs.evolve(change, spec=await resolve_references(backend, change.spec))
 
 
 async def explain(
