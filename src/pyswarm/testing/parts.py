@@ -10,7 +10,7 @@ from __future__ import annotations
 import inspect
 import os
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import AsyncExitStack, closing, suppress
 from functools import partial
 from ipaddress import ip_network
 from itertools import combinations, pairwise, permutations
@@ -284,15 +284,19 @@ async def check_transport(transport: Transport) -> None:
 
 async def _check_delivery(transport: Transport) -> None:
     received: list[tuple[object, ...]] = []
+    misled: list[tuple[object, ...]] = []
     one, other = (Identity(_new_id(), Role.MANAGER, "check") for _ in range(2))
     with (
         plain_errors(),
         closing(transport.attach(None, lambda: one, lambda *_: None)) as sender,
         closing(transport.attach(None, lambda: other, lambda *args: received.append(args))) as peer,
+        closing(transport.attach(None, lambda: None, lambda *args: misled.append(args))) as joiner,
     ):
         with closing(transport.attach(None, lambda: None, lambda *_: None)) as absent:
             absent_addr = absent.addr
-        async with sender.serving(lambda _: None), peer.serving(lambda _: None):
+        async with AsyncExitStack() as stack:
+            for endpoint in (sender, peer, joiner):
+                await stack.enter_async_context(endpoint.serving(lambda _: None))
             rule = "send() must not raise an exception for an absent peer"
             _timed_send(sender, absent_addr, _append(1), rule)
             rule = "a message must arrive with its sender's identity and address"
@@ -311,10 +315,12 @@ async def _check_delivery(transport: Transport) -> None:
             deadline = trio.current_time() + DELIVERY_S
             while (one, sender.addr, last) not in received:
                 _expect(trio.current_time() < deadline, rule)
-                _timed_send(sender, peer.addr, stray, rule, _new_id())
+                for endpoint in (joiner, peer):
+                    _timed_send(sender, endpoint.addr, stray, rule, _new_id())
                 _timed_send(sender, peer.addr, last, rule, other.node_id)
                 await trio.sleep(0.05)
-            _expect((one, sender.addr, stray) not in received, rule)
+            _expect(all(stray in args for args in misled), "a message must reach only its address")
+            _expect(not misled and (one, sender.addr, stray) not in received, rule)
 
 
 def _append(size: int) -> RaftPacket:

@@ -7,7 +7,7 @@ from itertools import count, islice
 import pytest
 import trio
 
-from pyswarm import AlreadyExists, decode_message, encode_message, testing
+from pyswarm import AlreadyExists, MemoryNetwork, decode_message, encode_message, testing
 from pyswarm.testing import parts
 from support.storages import DictStorage
 
@@ -139,7 +139,11 @@ class Endpoint:
         if addr in self.receivers and not (self.mistake == "drops 1 MB" and len(data) > 1e6):
             receive, identity = self.receivers[addr]
             is_named = not node_id or (identity() and identity().node_id == node_id)
+            is_named = is_named or (self.mistake == "trusts a joiner" and not identity())
             if is_named or self.mistake == "ignores the node":
+                receive(*decode_message(data))
+        for other, (receive, _) in self.receivers.items() if self.mistake == "broadcasts" else ():
+            if not node_id and other != addr:
                 receive(*decode_message(data))
         return None if self.mistake == "no result" else addr in self.receivers
 
@@ -163,10 +167,17 @@ class Endpoint:
         ("blocks", "must not block"),
         ("no result", "True or False"),
         ("ignores the node", "no other at its address"),
+        ("trusts a joiner", "no other at its address"),
+        ("broadcasts", "only its address"),
     ],
 )
 async def test_transport(mistake, rule):
     await expect(testing.check_transport(Bus(mistake)), rule)
+
+
+@pytest.mark.virtual_time
+async def test_the_network_in_memory_is_a_correct_transport():
+    await expect(testing.check_transport(MemoryNetwork()), "")
 
 
 @pytest.mark.virtual_time
