@@ -1,15 +1,23 @@
-"""Garbage collector tuning: objects are frozen periodically, and a leader never unfreezes."""
+"""Garbage collector tuning: thresholds are raised, objects are frozen often, and no leader unfreezes."""
 
 from __future__ import annotations
 
 import gc
+import subprocess
+import sys
 
 import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from pyswarm import CallableExecutor, Cluster
-from pyswarm._io.host.collector import THAW_EVERY_S, keep_frozen
+from pyswarm._io.host.collector import (
+    PYTHON_THRESHOLDS,
+    RAISED_THRESHOLDS,
+    THAW_EVERY_S,
+    keep_frozen,
+    keep_thresholds,
+)
 
 
 @pytest.fixture
@@ -71,18 +79,51 @@ async def test_the_survivors_of_any_full_collection_are_frozen() -> None:
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize(("own", "tuned"), [(700, 3000), (0, 0), (50_000, 50_000)])
-async def test_low_gc_threshold_is_raised_and_restored(
-    calls: list[str], own: int, tuned: int
-) -> None:
+@pytest.fixture
+def untouched():
+    """Python's own thresholds, which the test suite has replaced."""
     before = gc.get_threshold()
-    gc.set_threshold(own)
-    try:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(keep_frozen, lambda: False)
+    gc.set_threshold(*PYTHON_THRESHOLDS, 10)
+    yield gc.get_threshold()
+    gc.set_threshold(*before)
+
+
+def test_a_new_interpreter_has_the_thresholds_that_count_as_not_chosen():
+    program = "import gc; print(gc.get_threshold()[:2])"
+    printed = subprocess.check_output([sys.executable, "-I", "-S", "-c", program], text=True)
+    assert printed.strip() == str(PYTHON_THRESHOLDS)
+
+
+@pytest.mark.parametrize(("options", "is_raised"), [({}, True), ({"tune_gc": False}, False)])
+async def test_the_threshold_is_raised_while_a_node_runs(untouched, options, is_raised):
+    async with Cluster.init(executor=CallableExecutor({}), **options):
+        assert (gc.get_threshold()[0] > untouched[0]) is is_raised
+    assert gc.get_threshold() == untouched
+
+
+async def test_the_threshold_stays_raised_until_the_last_node_stops(untouched):
+    async with trio.open_nursery() as first:
+        first.start_soon(keep_thresholds, RAISED_THRESHOLDS)
+        await wait_all_tasks_blocked()
+        async with trio.open_nursery() as second:
+            second.start_soon(keep_thresholds, RAISED_THRESHOLDS)
             await wait_all_tasks_blocked()
-            assert gc.get_threshold()[0] == tuned
-            nursery.cancel_scope.cancel()
-        assert gc.get_threshold() == (own, *before[1:])
-    finally:
-        gc.set_threshold(*before)
+            second.cancel_scope.cancel()
+        assert gc.get_threshold()[0] == RAISED_THRESHOLDS[0]
+        first.cancel_scope.cancel()
+    assert gc.get_threshold() == untouched
+
+
+@pytest.mark.parametrize("chosen", [0, 100, 50_000])
+@pytest.mark.parametrize("is_chosen_first", [True, False])
+async def test_a_threshold_that_the_program_chooses_stays(untouched, chosen, is_chosen_first):
+    if is_chosen_first:
+        gc.set_threshold(chosen)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(keep_thresholds, RAISED_THRESHOLDS)
+        await wait_all_tasks_blocked()
+        if not is_chosen_first:
+            gc.set_threshold(chosen)
+        assert gc.get_threshold()[0] == chosen
+        nursery.cancel_scope.cancel()
+    assert gc.get_threshold()[0] == chosen

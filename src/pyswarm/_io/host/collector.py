@@ -9,12 +9,14 @@ everything is thawed, collected in full and frozen again, since some cycles may 
 while they were in use.
 
 The collector belongs to the whole process, so an application that shares its process with the node
-has to opt in (``tune_gc=True``).
+has to opt in (``tune_gc=True``). By default, a node only makes young collections rarer.
 """
 
 from __future__ import annotations
 
 import gc
+import sys
+import threading
 from collections.abc import Callable
 
 import trio
@@ -28,10 +30,39 @@ THAW_EVERY_S = 3600.0
 """Seconds between two full collections. Each is a pause, so they are rare, and never run on a
 leader whose followers could start an election."""
 
-THRESHOLDS = (3000, 3, 6)
-"""The arguments of ``gc.set_threshold``. The temporary objects of a batch of requests fit into the
-youngest generation, so they are freed before any collection visits them. Full collections are about
-as frequent as with Python's default thresholds."""
+PYTHON_THRESHOLDS = (700 if sys.version_info < (3, 13) else 2000, 10)
+
+RAISED_THRESHOLDS = (10_000, 10, 10)
+"""With Python's thresholds, the objects of the writes in flight survive two collections. They then
+count as long-lived, and cause a full collection every few thousand writes."""
+
+FROZEN_THRESHOLDS = (10_000, 1, 3)
+"""Survivors are frozen only by a full collection, so those remain about as frequent as with
+Python's thresholds, which keeps each of them short."""
+
+_lock = threading.Lock()
+_users = 0
+_change: tuple[tuple[int, ...], tuple[int, ...]] | None = None  # the thresholds before and after
+
+
+async def keep_thresholds(raised: tuple[int, int, int]) -> None:
+    """Raise the collector's thresholds until the last such task of the process is cancelled. Those
+    that the program chooses, before or meanwhile, stay as they are."""
+    global _users, _change
+    with _lock:
+        _users += 1
+        if (before := gc.get_threshold())[:2] == PYTHON_THRESHOLDS and _change is None:
+            gc.set_threshold(*raised)
+            _change = before, gc.get_threshold()
+    try:
+        await trio.sleep_forever()
+    finally:
+        with _lock:
+            _users -= 1
+            if not _users and _change is not None:
+                if gc.get_threshold() == _change[1]:
+                    gc.set_threshold(*_change[0])
+                _change = None
 
 
 async def keep_frozen(has_followers: Callable[[], bool]) -> None:
@@ -42,10 +73,6 @@ async def keep_frozen(has_followers: Callable[[], bool]) -> None:
         if phase == "stop" and info["generation"] == OLDEST_GENERATION:
             gc.freeze()
 
-    thresholds = gc.get_threshold()
-    is_raised = 0 < thresholds[0] < THRESHOLDS[0]  # 0 means that the program turned collections off
-    if is_raised:
-        gc.set_threshold(*THRESHOLDS)
     gc.callbacks.append(freeze)
     try:
         thawed_at = trio.current_time()
@@ -56,7 +83,5 @@ async def keep_frozen(has_followers: Callable[[], bool]) -> None:
                 thawed_at = trio.current_time()
                 gc.unfreeze()
     finally:
-        if is_raised:
-            gc.set_threshold(*thresholds)
         gc.callbacks.remove(freeze)
         gc.unfreeze()

@@ -23,9 +23,10 @@ class SharedOptions(TypedDict, total=False):
     own_thread: bool
     """Run the node in a thread of its own under trio too. Under asyncio, the node always runs in
     its own thread."""
-    tune_gc: bool
-    """Freeze long-lived objects, which shortens the garbage collector's pauses in large swarms.
-    It is on by default only if the node has its own process."""
+    tune_gc: bool | None
+    """By default, the node raises the garbage collector's threshold while it runs, unless the
+    program has chosen one. False leaves the collector alone. True, the default in a node's own
+    process, also freezes long-lived objects, which shortens the pauses in large swarms."""
     observer: core.Observer | None
     """Receives the node's log events and measurements."""
     raft: core.RaftConfig | None
