@@ -1,4 +1,4 @@
-"""Garbage collector tuning: thresholds are raised, objects are frozen often, and no leader unfreezes."""
+"""Garbage collector tuning: raised thresholds, and frozen objects that a leader never unfreezes."""
 
 from __future__ import annotations
 
