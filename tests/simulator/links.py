@@ -22,7 +22,7 @@ from pyswarm._core.node.base.lanes import (
     lane_of,
     waiting_lanes,
 )
-from pyswarm._core.node.base.messages import ForwardReply, ForwardRequest, RaftPacket
+from pyswarm._core.node.base.messages import ForwardBatch, ForwardReply, ForwardRequest, RaftPacket
 from pyswarm.model.encoding.assignment_parts import estimated_bytes
 from pyswarm.model.rules.limits import size_of
 from pyswarm.model.session import Assignments, OpenSession, ReportStatus, SessionOpened
@@ -150,6 +150,8 @@ def _size(message: object) -> int:
             return estimated_bytes(message)
         case ForwardRequest(_, content) | ForwardReply(_, content) if attrs.has(type(content)):
             return size_of(content)
+        case ForwardBatch(requests):
+            return sum(map(_size, requests))
         case OpenSession() | SessionOpened() | ReportStatus():
             return size_of(message)
     return 0

@@ -16,7 +16,7 @@ from pyswarm._core.invariants.tasks import (
 )
 from pyswarm._core.invariants.versions import OldVersionsCanRead
 from pyswarm._core.node import Observed, Published
-from pyswarm._core.node.base.messages import ForwardRequest
+from pyswarm._core.node.base.messages import ForwardBatch, ForwardRequest
 from pyswarm.model.session import Assignments
 from pyswarm.raft.message import AppendReply, LeaderSynced, VoteReply
 
@@ -36,4 +36,5 @@ def checkers_by_effect(host_at: Callable[[str], Any]) -> Mapping[type, tuple[Che
         LeaderSynced: (promises, can_read),
         Assignments: (SecretsReachOnlyTheirNodes(), can_read),
         ForwardRequest: (can_read,),
+        ForwardBatch: (can_read,),
     }
