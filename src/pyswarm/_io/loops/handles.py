@@ -156,7 +156,11 @@ class TrioLoop(Loop):
     @property
     def is_current(self) -> bool:
         """Whether the caller is a task of this loop."""
-        return trio.lowlevel.in_trio_task() and trio.lowlevel.current_trio_token() is self._token
+        return (
+            threading.get_ident() == self._thread_id  # much quicker than the other tests
+            and trio.lowlevel.in_trio_task()
+            and trio.lowlevel.current_trio_token() is self._token
+        )
 
     async def run(self, function: Callable[..., Awaitable[T]], *args: Any) -> T:
         if not self.is_current:

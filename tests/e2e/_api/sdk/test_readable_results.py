@@ -101,7 +101,7 @@ def test_bugs_keep_their_frames(bug: Exception, monkeypatch) -> None:
     monkeypatch.setattr(Services, "_list", fail)
     with blocking.Cluster.init() as cluster, pytest.raises(type(bug)) as caught:
         cluster.services.list()
-    assert {"dispatch", "list", "fail"} <= {entry.name for entry in caught.traceback}
+    assert {"method", "list", "fail"} <= {entry.name for entry in caught.traceback}
 
 
 @shortened
