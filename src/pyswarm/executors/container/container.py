@@ -148,6 +148,8 @@ class TaskContainer:
         if has_ended(state) and health_of(details) and state.get("ExitCode"):
             ended = exit_status(details)
             raise TaskFailed(exit_error_text(ended), exit_code=ended.code)
+        if self.started is not None and health_of(details) == "healthy":
+            self.started = attrs.evolve(self.started, has_passed_check=True)
         self.awaits_health = False
 
     async def wait(self) -> Exited:

@@ -120,6 +120,8 @@ async def test_a_health_check_decides_when_a_task_has_started_and_ended(
         bench = Bench(executor, behaviours)
         container = behaviours.runs("ready")
         id = await bench.start(attrs.evolve(container, healthcheck=well))
+        assert (await executor.start(id)).has_passed_check
+        assert not (await executor.start(await bench.start(container))).has_passed_check
         command = Command(argv=("touch", "/tmp/ill"))
         assert await (await executor.execute(id, command)).wait() == 0
         ended = await executor.wait(id)

@@ -3,6 +3,7 @@
 import json
 from contextlib import asynccontextmanager
 
+import attrs
 import pytest
 import trio
 
@@ -89,6 +90,20 @@ async def test_a_timeout_does_not_shorten_the_minimum_uptime(monitored):
         stack = await deploy(cluster, image="crashes")
         with pytest.raises(DeadlineExceeded, match=r"shop_app.*only just started"):
             await stack.wait_converged(timeout=0.15, monitored=monitored)
+
+
+async def test_a_task_that_has_passed_the_check_of_its_image_counts_at_once():
+    class Checking(CallableExecutor):
+        async def start(self, task_id, /):
+            return attrs.evolve(await super().start(task_id), has_passed_check=True)
+
+    def executor(name):
+        return Checking({"steady": steady}, own_thread=False)
+
+    async with LocalSwarm(1, 1, executor=executor, virtual_time=True, seed=1) as swarm:
+        cluster = await swarm.leader()
+        service = await cluster.services.create("app", image="steady", replicas=2)
+        assert len((await service.wait_converged(timeout=0.5)).tasks) == 2
 
 
 async def test_only_a_task_without_a_health_check_must_run_for_a_second():
