@@ -16,12 +16,12 @@ from pathlib import Path
 import attrs
 
 from pyswarm._core.node import RecoveredLog
-from pyswarm._core.node.machine import NOT_A_MANAGER
 from pyswarm._core.node.members.membership import member_context
 from pyswarm._io.clock import loop_entropy
 from pyswarm._runtime.backups.backup import MANIFEST_FILE
 from pyswarm._runtime.node_disk import Disk, RecoveredState
 from pyswarm.errors import FailedPrecondition, InvalidArgument
+from pyswarm.model.rules.stored_texts import NOT_A_MANAGER
 from pyswarm.raft import force_new_cluster, latest_configuration, new_epoch
 from pyswarm.secretstore import UnlockKey
 from pyswarm.storage.errors import read_errors

@@ -47,7 +47,6 @@ from pyswarm._core.docker_api.messages import Conversation, Response, Streamed
 from pyswarm._core.docker_api.rendering import RenderCache
 from pyswarm._core.docker_api.routes import request_of, route
 from pyswarm._core.docker_api.versions import MAX_VERSION, format_version
-from pyswarm._core.node.handlers.nodes import TOKEN_ERROR
 from pyswarm._core.node.manager import NO_LEADER
 from pyswarm._core.orchestrator.task import Outdated
 from pyswarm._io.clock import SystemClock
@@ -72,6 +71,7 @@ from pyswarm.errors import HostRefusal, NotFound, SwarmError, Unavailable
 from pyswarm.executors.api_socket import ApiSockets, offer_sockets
 from pyswarm.model import NodeDescription
 from pyswarm.model.images import ImageReference, ResolvedImage
+from pyswarm.model.rules.causes import is_refused_token
 from pyswarm.model.rules.limits import Limit, Observe
 from pyswarm.model.settings.references import with_container
 
@@ -315,7 +315,7 @@ def _is_relayed(operation: Any, error: SwarmError) -> bool:
     """Return whether the managers raised an error. Other errors are the host's own, except a
     refused token."""
     if isinstance(operation, operations.HostOperation):
-        return isinstance(operation, JoinSwarm) and error.message == TOKEN_ERROR
+        return isinstance(operation, JoinSwarm) and is_refused_token(error)
     is_local = isinstance(
         operation, operations.ResolveImage | operations.LogIn | operations.LocalOperation
     ) or isinstance(error, HostRefusal)

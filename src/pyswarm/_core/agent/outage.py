@@ -29,7 +29,7 @@ class Outage:
         self._since: float | None = None
         self._warn_at, self._warning_count = 0.0, 0
         self._asked: dict[str, None] = {}
-        self._problems: dict[str, tuple[str, bool]] = {}
+        self._problems: dict[str, tuple[str, bool, bool]] = {}
         self._last_failed_addr = ""
         self._unreachable: dict[str, None] = {}
 
@@ -40,13 +40,15 @@ class Outage:
             self._since = now
             self._warn_at = now + WARN_AFTER_SECONDS
 
-    def on_failed(self, addr: str, reason: str, untrusted: bool = False) -> None:
+    def on_failed(
+        self, addr: str, reason: str, untrusted: bool = False, *, is_cloned: bool = False
+    ) -> None:
         """Note that a request failed. An empty ``reason`` means the same one as before.
         ``untrusted`` means that one end does not trust the other's certificate."""
         if self._since is None:
             return
         if reason or addr not in self._problems:
-            self._problems[addr] = (reason or LOST, untrusted)
+            self._problems[addr] = (reason or LOST, untrusted, is_cloned)
         self._last_failed_addr = addr
 
     def on_unreachable(self, addr: str) -> None:
@@ -73,8 +75,6 @@ class Outage:
         self._warning_count += 1
         self._warn_at = now + backoff(WARN_AFTER_SECONDS, PAUSE_MAX_SECONDS, self._warning_count)
         trust_errors = [problem for problem in self._problems.values() if problem[1]]
-        reason, untrusted = (
-            trust_errors[-1] if trust_errors else self._problems[self._last_failed_addr]
-        )
-        self.warning = SessionMissing(now - self._since, tuple(self._asked), reason, untrusted)
+        problem = trust_errors[-1] if trust_errors else self._problems[self._last_failed_addr]
+        self.warning = SessionMissing(now - self._since, tuple(self._asked), *problem)
         return self.warning

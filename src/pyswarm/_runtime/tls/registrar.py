@@ -23,7 +23,6 @@ from pyswarm._core.node import FromPeer
 from pyswarm._core.node.base.join import JOINED_AND_REMOVED, node_id_for
 from pyswarm._core.node.base.messages import JoinReply, JoinRequest
 from pyswarm._core.node.handlers.nodes import role_of
-from pyswarm._core.node.machine import NOT_A_MANAGER
 from pyswarm._core.node.members.rights import earliest_start, role_for
 from pyswarm._io.failures.errorgroups import contained
 from pyswarm._runtime.node import RunningNode
@@ -48,6 +47,7 @@ from pyswarm.errors import (
     Unavailable,
 )
 from pyswarm.model import Identity, Swarm, TLSInfo
+from pyswarm.model.rules.stored_texts import NOT_A_MANAGER
 from pyswarm.model.trust import uses_cfssl
 
 CONCURRENT_REQUESTS_MAX = 64

@@ -13,6 +13,7 @@ import re
 from enum import Enum, auto
 from functools import lru_cache
 
+from pyswarm.errors import SwarmError
 from pyswarm.model.rules import stored_texts as texts
 from pyswarm.model.rules.mistakes import Mistake
 
@@ -191,6 +192,16 @@ def rollback_cause(message: str) -> RollbackCause:
     if message.startswith(texts.AUTOMATIC_ROLLBACK):
         return RollbackCause.AUTOMATIC
     return RollbackCause.LAST_GOOD if message == texts.LAST_GOOD_ROLLBACK else RollbackCause.OTHER
+
+
+def needs_manager(error: BaseException) -> bool:
+    """Return whether a call was refused because its node is a worker."""
+    return isinstance(error, SwarmError) and error.message == texts.NOT_A_MANAGER
+
+
+def is_refused_token(error: SwarmError) -> bool:
+    """Return whether a manager has refused the token of a join."""
+    return error.message == texts.TOKEN_ERROR
 
 
 def warning_code(warning: str) -> Mistake | None:

@@ -71,3 +71,12 @@ AUTOMATIC_ROLLBACK = "update rolled back"
 
 LAST_GOOD_ROLLBACK = "manually requested rollback to the last good spec"
 """The message of a rollback that goes on to a safer spec if its target fails."""
+
+NOT_A_MANAGER = (
+    "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. "
+    "Please run this command on a manager node or promote the current node to a manager."
+)
+"""Docker's error for a call that needs a manager."""
+
+TOKEN_ERROR = "A valid join token is necessary to join this cluster"
+"""Docker's error for a join with a wrong or outdated token."""

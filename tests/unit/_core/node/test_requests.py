@@ -10,11 +10,11 @@ from pyswarm._core.node import Barrier, Call, FromPeer
 from pyswarm._core.node.base.config import FORWARDED
 from pyswarm._core.node.base.inputs import CallBatch
 from pyswarm._core.node.base.messages import ForwardReply, ForwardRequest, RaftPacket
-from pyswarm._core.node.machine import NOT_A_MANAGER
 from pyswarm._core.node.manager import NO_LEADER, READ_TIMEOUT_S
 from pyswarm.errors import FailedPrecondition, PermissionDenied, SwarmError, Unavailable
 from pyswarm.model import Identity, Role, service_spec
 from pyswarm.model.requests import CreateService, LeaveNode, RemoveService
+from pyswarm.model.rules.stored_texts import NOT_A_MANAGER
 from support.limits import lower
 from support.stepped_cluster import Packet, SteppedCluster, SteppedHost
 

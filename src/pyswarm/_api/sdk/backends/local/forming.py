@@ -34,7 +34,6 @@ from pyswarm._core.backups.founding import Founder, Restored
 from pyswarm._core.node import FromExecutor, NodeRecord
 from pyswarm._core.node.base.inputs import NodeInput
 from pyswarm._core.node.formation import FoundSwarm, is_forming, unanswered_peers_error
-from pyswarm._core.node.handlers.nodes import TOKEN_ERROR
 from pyswarm._core.replicas import requests
 from pyswarm._core.replicas.requests import Listing, Request, SansIOCoroutine
 from pyswarm._core.replicas.startup import (
@@ -76,6 +75,7 @@ from pyswarm.errors import (
     shown,
 )
 from pyswarm.model import Identity, Role, Swarm
+from pyswarm.model.rules.causes import is_refused_token
 from pyswarm.model.settings.replicas import REPLICA_LABEL, ReplicaPolicy, has_stopped
 from pyswarm.storage import FileDirectory, MemoryDirectory
 
@@ -386,7 +386,7 @@ class ReplicaStartup:
         try:
             return await bootstrap.join(settings, way.managers, way.token)()
         except SwarmError as error:
-            is_stale = isinstance(error, FingerprintMismatch) or error.message == TOKEN_ERROR
+            is_stale = isinstance(error, FingerprintMismatch) or is_refused_token(error)
             if not is_stale and not isinstance(error, Unavailable):
                 raise
             startup.note_waiting(error)
