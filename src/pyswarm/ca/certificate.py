@@ -21,6 +21,7 @@ from cryptography.x509.verification import PolicyBuilder
 
 from pyswarm._base.arguments import as_bytes
 from pyswarm._base.exports import exported_by
+from pyswarm._base.text_files import as_pem
 from pyswarm.errors import InvalidArgument, InvalidCertificate
 from pyswarm.model.identity import Identity
 from pyswarm.model.states import Role
@@ -152,7 +153,7 @@ class NodeCertificate:
         Raises:
             InvalidCertificate: it is malformed, or has no node, role or swarm.
         """
-        chain_pem, root_pem = as_bytes("chain_pem", chain_pem), as_bytes("root_pem", root_pem)
+        chain_pem, root_pem = as_pem("chain_pem", chain_pem), as_pem("root_pem", root_pem)
         roots = load_bundle(root_pem) if root_pem else []
         leaf, *issuers = find_path(load_bundle(chain_pem), roots)
         needed = [leaf, *(issuer for issuer in issuers if issuer not in roots)]

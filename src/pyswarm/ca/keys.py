@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 
 from pyswarm._base.arguments import as_bytes
 from pyswarm._base.env import Entropy, system_entropy
+from pyswarm._base.text_files import as_pem
 from pyswarm.errors import InvalidCertificate, SwarmError, Unauthenticated
 
 from .pem import explain_bad_pem
@@ -57,7 +58,7 @@ def load_key(key_pem: bytes, *, is_known: bool = False) -> PrivateKey:
     Raises:
         InvalidCertificate: it is malformed or of an unsupported kind.
     """
-    key_pem = as_bytes("the key", key_pem)
+    key_pem = as_pem("the key", key_pem)
     with parse_errors("the private key", key_pem, "PRIVATE KEY"):
         key = serialization.load_pem_private_key(key_pem, None, unsafe_skip_rsa_key_validation=True)
         if isinstance(key, rsa.RSAPrivateKey):
@@ -188,7 +189,7 @@ def unlock_key(locked_pem: bytes, passphrase: bytes) -> bytes:
         Unauthenticated: the passphrase is wrong.
         InvalidCertificate: it is not an encrypted key.
     """
-    locked_pem, passphrase = as_bytes("the key", locked_pem), as_bytes("passphrase", passphrase)
+    locked_pem, passphrase = as_pem("the key", locked_pem), as_bytes("passphrase", passphrase)
     if b"ENCRYPTED" not in locked_pem:
         raise InvalidCertificate("the private key is not encrypted")
     try:

@@ -11,8 +11,6 @@ _DER_SEQUENCES = (b"\x30\x81", b"\x30\x82")
 def explain_bad_pem(data: bytes, label: str) -> str:
     """Return why ``data`` has no readable block with this label, and what to do. The result quotes
     only labels, because the data may contain a private key."""
-    if _BEGIN.encode("utf-16-le") in data:  # also matches big-endian text, one byte later
-        return "it is encoded in UTF-16; save it as UTF-8"
     if data.startswith(_DER_SEQUENCES):
         return "it is binary (DER or PKCS#12); convert it to PEM with openssl"
     found = re.findall(_BEGIN + r" (?:RSA |EC )?([A-Z0-9 ]{1,32})-----", data.decode("latin-1"))

@@ -20,10 +20,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID, SignatureAlgorithmOID as Signature
 
-from pyswarm._base.arguments import as_bytes, as_tuple, check_type
+from pyswarm._base.arguments import as_tuple, check_type
 from pyswarm._base.env import Entropy, system_entropy
 from pyswarm._base.exports import exported_by
 from pyswarm._base.seconds import as_seconds
+from pyswarm._base.text_files import as_pem
 from pyswarm.errors import (
     CertificateRejected,
     FailedPrecondition,
@@ -199,10 +200,10 @@ class RootCA:
             InvalidCertificate: a part is malformed or unsupported, or the key does not belong to
                 the certificate (``certificate key mismatch``).
         """
-        cert_pem = as_bytes("cert_pem", cert_pem)
-        key_pem = None if key_pem is None else as_bytes("key_pem", key_pem)
-        signing_cert_pem = as_bytes("signing_cert_pem", signing_cert_pem or b"")
-        intermediates_pem = as_bytes("intermediates_pem", intermediates_pem or b"")
+        cert_pem = as_pem("cert_pem", cert_pem)
+        key_pem = None if key_pem is None else as_pem("key_pem", key_pem)
+        signing_cert_pem = as_pem("signing_cert_pem", signing_cert_pem or b"")
+        intermediates_pem = as_pem("intermediates_pem", intermediates_pem or b"")
         bundle = load_bundle(cert_pem)
         for certificate in bundle:
             check_ca_certificate(certificate)
@@ -267,7 +268,7 @@ class RootCA:
         expiry_s = as_seconds(expiry_s)
         check_type("expiry_s", expiry_s, float | int, "a number of seconds")
         key = self._key()
-        public = public_key_of(load_csr(as_bytes("csr_pem", csr_pem)))
+        public = public_key_of(load_csr(as_pem("csr_pem", csr_pem)))
         signer = self._signer()
         if not 0 <= expiry_s <= LAST_DATE - now:
             raise InvalidArgument(
@@ -303,8 +304,8 @@ class RootCA:
             CertificateRejected: it does not match the request or this root.
             InvalidCertificate: it is malformed, or has no node's identity.
         """
-        leaf, *rest = load_bundle(as_bytes("chain_pem", chain_pem))
-        requested = public_key_of(load_csr(as_bytes("csr_pem", csr_pem)))
+        leaf, *rest = load_bundle(as_pem("chain_pem", chain_pem))
+        requested = public_key_of(load_csr(as_pem("csr_pem", csr_pem)))
         if public_der(public_key_of(leaf)) != public_der(requested):
             raise CertificateRejected("the external CA signed a different key than requested")
         if is_ca(leaf):
@@ -357,7 +358,7 @@ class RootCA:
         check_type("now", now, float | int, "a number of seconds")
         if math.isnan(now):  # every comparison with a date would be false
             raise InvalidArgument("now must be a number of seconds, not nan")
-        chain_pem = as_bytes("chain_pem", chain_pem)
+        chain_pem = as_pem("chain_pem", chain_pem)
         chain = load_bundle(chain_pem)
         if self.intermediates_pem:  # `ssl` reports a peer's certificate without its chain
             chain += [link for link in load_bundle(self.intermediates_pem) if link not in chain]

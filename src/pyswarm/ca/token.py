@@ -15,9 +15,10 @@ from typing import Protocol
 
 import attrs
 
-from pyswarm._base.arguments import as_bytes, check_type
+from pyswarm._base.arguments import check_type
 from pyswarm._base.env import Entropy, system_entropy
 from pyswarm._base.ids import base36
+from pyswarm._base.text_files import as_pem
 from pyswarm.errors import FingerprintMismatch, InvalidJoinToken, WrongJoinToken
 from pyswarm.model.states import Role
 from pyswarm.model.strings import trimmed
@@ -40,7 +41,7 @@ class HasDigest(Protocol):
 def digest_of(cert_pem: bytes) -> str:
     """Return the digest of a certificate bundle, byte for byte: 50 digits in base 36."""
     return base36(
-        int.from_bytes(hashlib.sha256(as_bytes("cert_pem", cert_pem)).digest(), "big"),
+        int.from_bytes(hashlib.sha256(as_pem("cert_pem", cert_pem)).digest(), "big"),
         DIGEST_LENGTH,
     )
 

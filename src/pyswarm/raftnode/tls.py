@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ssl
 
-from pyswarm._base.arguments import as_bytes
+from pyswarm._base.text_files import as_pem
 from pyswarm._io.host.paths import as_private_file
 from pyswarm.errors import InvalidCertificate
 
@@ -21,8 +21,8 @@ def tls_contexts(
     Raises:
         InvalidCertificate: an argument is malformed, or the key is not the certificate's.
     """
-    roots = as_bytes("root_pem", root_pem).decode("ascii", "ignore")  # drops a byte order mark
-    identity = as_bytes("cert_pem", cert_pem) + b"\n" + as_bytes("key_pem", key_pem)
+    roots = as_pem("root_pem", root_pem).decode("ascii", "ignore")  # drops a byte order mark
+    identity = as_pem("cert_pem", cert_pem) + b"\n" + as_pem("key_pem", key_pem)
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.num_tickets = 0  # a resumed session would outlive an expired certificate
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

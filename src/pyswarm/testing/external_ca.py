@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from pyswarm._base.arguments import as_bytes
+from pyswarm._base.text_files import as_pem
 from pyswarm._io.clock import wall_time
 from pyswarm._io.loops import run_under_trio
 from pyswarm._runtime.tls.external import SigningFunction, request_certificate
@@ -30,7 +30,7 @@ async def check_external_ca(sign: SigningFunction, root_cert: bytes | str) -> No
     async def request(case: str, node_id: str, role: Role) -> None:
         identity = Identity(node_id, role, "check")
         try:
-            root = RootCA.load(as_bytes("root_cert", root_cert))
+            root = RootCA.load(as_pem("root_cert", root_cert))
             csr = csr_for(create_key(), identity)
             chain = await request_certificate(
                 sign, root, csr, identity, now=wall_time(), expiry_s=3600.0

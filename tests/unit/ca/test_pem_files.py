@@ -18,9 +18,11 @@ CERT, KEY = ROOT.cert_pem, ROOT.key_pem
     [
         lambda pem: codecs.BOM_UTF8 + pem.replace(b"\n", b"\r\n"),
         lambda pem: b"subject=M\xfcller\n" + pem.strip(),
+        lambda pem: pem.decode().encode("utf-16"),
+        lambda pem: pem.decode().encode("utf-16-be"),
     ],
 )
-def test_text_around_a_block_is_ignored(save):
+def test_the_encoding_and_any_text_around_a_block_do_not_matter(save):
     chain = RootCA.load(save(CERT), save(KEY)).sign(save(create_csr(KEY)), WORKER, NOW)
     assert ROOT.verify(save(chain), NOW).identity == WORKER
 
@@ -28,8 +30,6 @@ def test_text_around_a_block_is_ignored(save):
 @pytest.mark.parametrize(
     ("cause", "cert", "key"),
     [
-        ("UTF-16", CERT.decode().encode("utf-16"), KEY),
-        ("UTF-16", CERT, KEY.decode().encode("utf-16-be")),
         ("DER", ssl.PEM_cert_to_DER_cert(CERT.decode()), KEY),
         ("rather than its name", b"root.pem", KEY),
         ("line breaks", CERT, KEY.replace(b"\n", b"\\n")),

@@ -1,15 +1,25 @@
-"""Names the cause for PEM files that OpenSSL would reject without giving one."""
+"""Gives users' PEM files to OpenSSL, which reads no UTF-16. Both functions raise ``OSError``."""
 
 from __future__ import annotations
 
-import errno
+import ssl
 from pathlib import Path
 
-_BEGIN_IN_UTF_16 = "-----BEGIN".encode("utf-16-le")  # also matches big-endian, one byte later
+from pyswarm._base.text_files import as_pem
+from pyswarm._io.host.paths import as_private_file
 
 
-def check_pem_files(*paths: str | Path) -> None:
-    """Raise ``OSError`` with the name of a file that cannot be read, or is in UTF-16."""
-    for path in paths:
-        if _BEGIN_IN_UTF_16 in Path(path).read_bytes():
-            raise OSError(errno.EINVAL, f"{path} is encoded in UTF-16; save it as UTF-8")
+def load_authorities(context: ssl.SSLContext, file: str | Path) -> None:
+    """Make ``context`` trust the certificates in ``file``."""
+    with as_private_file(_read(file)) as path:
+        context.load_verify_locations(path)
+
+
+def load_identity(context: ssl.SSLContext, certificate: str | Path, key: str | Path) -> None:
+    """Make ``context`` present ``certificate``. An encrypted key is refused, without a prompt."""
+    with as_private_file(_read(certificate)) as chain, as_private_file(_read(key)) as secret:
+        context.load_cert_chain(chain, secret, password="")
+
+
+def _read(file: str | Path) -> bytes:
+    return as_pem("the file", Path(file).read_bytes())

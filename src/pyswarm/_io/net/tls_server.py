@@ -19,7 +19,7 @@ import trio
 from pyswarm._base.machine import Caller
 from pyswarm._io.net.channel import Channel
 from pyswarm._io.net.listener import CHUNK_BYTES, SocketStream
-from pyswarm._io.net.pem_files import check_pem_files
+from pyswarm._io.net.pem_files import load_authorities, load_identity
 from pyswarm.errors import InvalidArgument
 from pyswarm.model.strings import printable
 
@@ -46,9 +46,7 @@ def certificate_context(certificate: str | Path, key: str | Path) -> ssl.SSLCont
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     try:
-        check_pem_files(certificate, key)
-        # The empty password keeps OpenSSL from prompting if the key is encrypted.
-        context.load_cert_chain(certificate, key, password="")
+        load_identity(context, certificate, key)
     except OSError as problem:
         raise InvalidArgument(
             f"cannot use the certificate {certificate} with the key {key}: {_describe(problem)}",
@@ -61,8 +59,7 @@ def verifying_context(files: TlsFiles) -> ssl.SSLContext:
     """Return a server context that requires a client certificate. Raises ``InvalidArgument``."""
     context = certificate_context(files.certificate, files.key)
     try:
-        check_pem_files(files.ca)
-        context.load_verify_locations(files.ca)
+        load_authorities(context, files.ca)
     except OSError as problem:
         raise InvalidArgument(
             f"cannot use the CA certificate {files.ca}: {_describe(problem)}",

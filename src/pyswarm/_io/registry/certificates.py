@@ -6,7 +6,7 @@ import os
 import ssl
 from pathlib import Path
 
-from pyswarm._io.net.pem_files import check_pem_files
+from pyswarm._io.net.pem_files import load_authorities, load_identity
 from pyswarm.errors import FailedPrecondition
 
 SYSTEM_DIRECTORY = Path("/etc/docker/certs.d")
@@ -29,12 +29,10 @@ def registry_context(host: str) -> ssl.SSLContext | None:
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     for file in files:
         try:
-            check_pem_files(file)
             if file.suffix == ".crt":
-                context.load_verify_locations(file)
+                load_authorities(context, file)
             else:
-                check_pem_files(file.with_suffix(".key"))
-                context.load_cert_chain(file, file.with_suffix(".key"), password="")
+                load_identity(context, file, file.with_suffix(".key"))
         except OSError as error:
             raise FailedPrecondition(
                 f"cannot use the certificate {file}: {error.strerror or error}",
