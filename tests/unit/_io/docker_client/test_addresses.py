@@ -185,7 +185,9 @@ def test_a_slow_ssh_login_does_not_count_as_the_engines_silence(monkeypatch):
         ask_after_a_login_of(3600, monkeypatch)
 
 
-@pytest.mark.parametrize("content", [b'{"currentContext": "caf\xe9"}', b"{", b"[]"])
+@pytest.mark.parametrize(
+    "content", [b'{"currentContext": "caf\xe9"}', b"{", b"[]", b'{"currentContext": 7}']
+)
 def test_a_broken_configuration_does_not_select_the_default_engine(tmp_path, content):
     (tmp_path / "config.json").write_bytes(content)
     with pytest.raises(InvalidArgument, match=r"config\.json"):
