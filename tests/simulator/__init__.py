@@ -8,12 +8,9 @@ expiry and renewal of the certificates by which hosts trust each other. The inva
 event.
 """
 
-from pyswarm._core.invariants import (
-    Violation as Violation,
-    check_settled as check_settled,
-    check_view as check_view,
-)
+from pyswarm._core.invariants import Violation as Violation, check_view as check_view
 from pyswarm._core.sim.faults import Faults as Faults
+from simulator.checks.settled import check_settled as check_settled
 
 from .certificates import Certificates as Certificates
 from .recording import replay as replay

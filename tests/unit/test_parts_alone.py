@@ -16,7 +16,6 @@ from pyswarm.ca import (
     role_of_token,
     unlock_key,
 )
-from pyswarm.ca.renewal import check_expiry
 from pyswarm.errors import InvalidArgument, PortInUse
 from pyswarm.ipam import AddressPool, PortAllocator, Subnet, VxlanIds
 from pyswarm.model import Identity, Role, Task, TaskState
@@ -96,7 +95,6 @@ def test_strings_are_accepted_for_secrets_passphrases_and_pem():
         lambda: Scheduler().schedule(0, limit=None),
         lambda: explain(Scheduler(), "web.1"),
         lambda: RootCA.create(1e9).rotate(1e9, to=b"PEM"),
-        lambda: check_expiry(None),
         lambda: role_of_token("token", manager="token", worker="token"),
         lambda: VxlanIds().search_after("4097"),
         lambda: SecretStore(bytes(32)),

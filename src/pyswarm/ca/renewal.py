@@ -7,14 +7,11 @@ delays that grow exponentially, and shrink again as the expiry approaches. Times
 
 from __future__ import annotations
 
-from datetime import timedelta
 from math import inf
 
 from pyswarm._base.arguments import check_type
 from pyswarm._base.backoff import backoff
 from pyswarm._base.env import Rng
-from pyswarm._base.seconds import as_seconds
-from pyswarm.errors import InvalidArgument
 
 NODE_EXPIRY_S = 90 * 24 * 3600.0
 NODE_EXPIRY_MIN_S = 3600.0
@@ -29,18 +26,6 @@ FORCED_RENEWAL_DELAY_S = 0.5
 """The delay before a node with a new role renews; by then the managers know of the role."""
 FORCED_RETRY_MAX_S = 5.0
 PAUSE_SHARE = 0.25  # the largest share of the remaining validity that one pause may take
-
-
-def check_expiry(expiry_s: float | str | timedelta) -> None:
-    """Check the validity that an operator wants for node certificates.
-
-    Raises:
-        InvalidArgument: it is less than an hour.
-    """
-    expiry_s = as_seconds(expiry_s)
-    check_type("expiry_s", expiry_s, float | int, "a number of seconds")
-    if expiry_s < NODE_EXPIRY_MIN_S:
-        raise InvalidArgument("minimum certificate expiry time is: 1h0m0s")
 
 
 def renewal_time(not_before: float, not_after: float, rng: Rng) -> float:

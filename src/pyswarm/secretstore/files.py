@@ -7,22 +7,14 @@ host.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from functools import cache
-
-import attrs
-
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import engine
 from pyswarm.model.settings.references import (
     CONFIGS_ROOT,
     SECRETS_ROOT,
     is_file_target,
-    reference_parts,
-    references,
     target_path,
 )
-from pyswarm.model.specs import TaskSpec
 from pyswarm.secretstore.rules import Kind
 
 
@@ -52,26 +44,6 @@ def secret_path(target: str) -> str:
 def config_path(target: str) -> str:
     """Return the path of a config in its task: ``nginx.conf`` → ``/nginx.conf``."""
     return resolve_target(CONFIGS_ROOT, target)
-
-
-def files_for_task(spec: TaskSpec, read: Callable[[Kind, str], bytes]) -> tuple[TaskFile, ...]:
-    """Return the files of a task with this spec: secrets first, then configs, in the spec's order.
-
-    ``read(kind, id)`` returns a payload, and is called once for each object. It decides whether the
-    task may read it, and its exceptions pass through.
-    """
-    payload = cache(read)
-    return tuple(attrs.evolve(file, data=payload(file.kind, file.id)) for file in empty_files(spec))
-
-
-def empty_files(spec: TaskSpec) -> Iterator[TaskFile]:
-    """Yield the files of a task with this spec, without their contents."""
-    for reference in references(spec):
-        kind, id, name, file = reference_parts(reference)
-        if file:
-            path = secret_path(file) if kind == "secret" else config_path(file)
-            owner = (reference.uid, reference.gid, reference.mode)
-            yield TaskFile(kind, id, name, path, b"", *owner)
 
 
 def resolve_target(root: str, target: str) -> str:

@@ -12,7 +12,6 @@ from typing import Literal
 
 from pyswarm.errors import AlreadyExists, InvalidArgument
 from pyswarm.model.rules.validate import validate_name
-from pyswarm.model.specs import ConfigSpec, SecretSpec
 
 Kind = Literal["secret", "config"]
 """The two kinds of payload."""
@@ -41,23 +40,6 @@ def check_payload_size(kind: Kind, length: int) -> None:
         raise InvalidArgument(
             f"{kind} data must be larger than 0 and less than {DATA_BYTES_LIMIT} bytes",
             details={"length": length, "limit": DATA_BYTES_LIMIT},
-        )
-
-
-def check_only_labels_changed(
-    before: SecretSpec | ConfigSpec, after: SecretSpec | ConfigSpec, same_data: bool
-) -> None:
-    """Raise ``InvalidArgument`` if an update changes anything but the labels.
-
-    ``same_data``: the update has no payload, or an equal one.
-    """
-    same = before.name == after.name and before.templating == after.templating
-    same = same and before.templating_options == after.templating_options
-    same = same and before.driver == after.driver
-    if not (same and same_data):
-        raise InvalidArgument(
-            "only updates to Labels are allowed",
-            hint="create a new one under another name, and update its services to use it",
         )
 
 

@@ -11,13 +11,14 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 
-from pyswarm._core.invariants.policies import is_active, takes_tasks, tried_nodes
+from pyswarm._core.invariants.sickness import takes_tasks, tried_nodes
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.store import Commit, Reader
 from pyswarm.model import Availability, MountType, NodeState, Task, TaskOrigin, TaskState
 from pyswarm.model.rules.sickness import sickness
 from pyswarm.model.settings.local_volumes import named_local_volumes
 from pyswarm.model.settings.policies import NO_POLICY, Policy, policy_of
+from simulator.checks.policies import is_active
 
 AWAITED_S = 600.0  # a reservation waits for a service's slot only while that is younger
 FAILURES_AVOIDED = 5  # a service avoids a node after this many recent failures there

@@ -3,7 +3,7 @@
 Select it with ``workload="capacity"``. Its services fill nodes with large reservations, a limit of
 replicas per node or a host port, and they exhaust small subnets. No capacity is added when the
 faults end: each service must then have converged, or be blocked with a reason
-(:func:`pyswarm._core.invariants.waits.check_waits`).
+(:func:`simulator.checks.waits.check_waits`).
 """
 
 from __future__ import annotations

@@ -8,7 +8,6 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from pyswarm import ca
 from pyswarm.ca import Identity, InvalidCertificate, JoinToken, RootCA
 from pyswarm.ca.keys import dump_key, load_key, parse_errors, unlock_key
-from pyswarm.ca.renewal import check_expiry
 from pyswarm.ca.request import load_csr
 from pyswarm.errors import InvalidArgument
 from pyswarm.raft import Rng
@@ -23,7 +22,6 @@ PEM = serialization.Encoding.PEM
 @pytest.mark.parametrize(
     ("argument", "call"),
     [
-        ("expiry_s", lambda: check_expiry(b"1h")),
         ("not_before", lambda: ca.renewal_time(None, NOW, Rng(1))),
         ("not_after", lambda: ca.renewal_time(NOW, None, Rng(1))),
         ("rng", lambda: ca.renewal_time(NOW, NOW, 1)),

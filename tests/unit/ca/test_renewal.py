@@ -10,8 +10,7 @@ import pytest
 import pyswarm.ca
 from pyswarm._base.env import Rng
 from pyswarm.ca import Renewal, renewal_time, retry_delay
-from pyswarm.ca.renewal import check_expiry, longest_pause
-from pyswarm.errors import InvalidArgument
+from pyswarm.ca.renewal import longest_pause
 
 DAYS_90 = 90 * 86_400.0
 
@@ -51,12 +50,6 @@ def test_retries_wait_longer_each_time() -> None:
         drawn = [retry_delay(failures, rng) for _ in range(300)]
         assert longest * 0.9 < max(drawn) < longest
         assert 0 <= min(drawn) < longest * 0.1
-
-
-def test_expiry_under_one_hour_is_rejected() -> None:
-    check_expiry(3600.0)
-    with pytest.raises(InvalidArgument, match=r"^minimum certificate expiry time is: 1h0m0s$"):
-        check_expiry(3599.0)
 
 
 def test_using_tokens_does_not_import_cryptography() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pyswarm.errors import InvalidArgument, PermissionDenied
+from pyswarm.errors import InvalidArgument
 from pyswarm.model.objects import Config, Secret
 from pyswarm.model.specs import (
     AttachmentSpec,
@@ -18,7 +18,6 @@ from pyswarm.model.specs import (
     TaskSpec,
 )
 from pyswarm.secretstore import config_path, secret_path
-from pyswarm.secretstore.files import files_for_task
 from pyswarm.secretstore.references import check_references
 
 SECRETS = {id: Secret(id, SecretSpec(name)) for id, name in (("s1", "one"), ("s2", "two"))}
@@ -116,33 +115,6 @@ def test_targets_resolve_to_secret_and_config_paths(target: str, secret: str, co
 def test_target_without_a_file_name_is_rejected(target: str) -> None:
     with pytest.raises(InvalidArgument):
         secret_path(target)
-
-
-def test_task_files_have_the_referenced_paths_data_and_modes() -> None:
-    asked = []
-
-    def read(kind, id):
-        asked.append((kind, id))
-        return f"{kind} {id}".encode()
-
-    references = [S("s1", "one"), S("s1", "one", "/x", "1", "2", 0o400), C("c1", "one")]
-    task = spec(*references, C("c2", "two", runtime=True))
-    files = files_for_task(task, read)
-    assert [(file.path, file.data, file.mode) for file in files] == [
-        ("/run/secrets/one", b"secret s1", 0o444),
-        ("/x", b"secret s1", 0o400),
-        ("/one", b"config c1", 0o444),
-    ]
-    assert asked == [("secret", "s1"), ("config", "c1")]
-    assert "secret s1" not in repr(files[0])
-
-
-def test_payload_reader_errors_propagate() -> None:
-    def read(kind, id):
-        raise PermissionDenied(f"task not authorized to access secret {id}")
-
-    with pytest.raises(PermissionDenied):
-        files_for_task(spec(S("s1", "one")), read)
 
 
 def test_a_credential_spec_is_checked_without_any_reference() -> None:

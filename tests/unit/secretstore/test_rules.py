@@ -5,11 +5,9 @@ from __future__ import annotations
 import pytest
 
 from pyswarm.errors import AlreadyExists, InvalidArgument, shown
-from pyswarm.model.specs import ConfigSpec, Driver, SecretSpec
 from pyswarm.secretstore.rules import (
     already_exists_error,
     check_name,
-    check_only_labels_changed,
     check_payload_size,
     in_use_error,
     version_of,
@@ -56,24 +54,6 @@ def test_errors_use_dockers_messages() -> None:
     assert isinstance(one, InvalidArgument)
     exists = already_exists_error("config", "c")
     assert isinstance(exists, AlreadyExists) and str(exists) == "config c already exists"
-
-
-def test_only_labels_may_change() -> None:
-    spec = SecretSpec("s")
-    check_only_labels_changed(spec, SecretSpec("s", labels={"a": "b"}), same_data=True)
-    refused = [
-        (SecretSpec("t"), True),
-        (SecretSpec("s", templating="golang"), True),
-        (SecretSpec("s", driver=Driver("d")), True),
-        (SecretSpec("s", templating_options={"a": "b"}), True),
-        (SecretSpec("s"), False),
-    ]
-    for after, same_data in refused:
-        with pytest.raises(InvalidArgument) as refused:
-            check_only_labels_changed(spec, after, same_data)
-        assert str(refused.value) == "only updates to Labels are allowed"
-    with pytest.raises(InvalidArgument):
-        check_only_labels_changed(ConfigSpec("c"), ConfigSpec("d"), same_data=True)
 
 
 def test_only_a_positive_number_at_the_end_of_a_name_is_a_version() -> None:

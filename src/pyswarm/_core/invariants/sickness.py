@@ -6,12 +6,11 @@ from collections.abc import Iterator
 from typing import Any
 
 from pyswarm._base.machine import Effect
-from pyswarm._core.invariants.policies import takes_tasks, tried_nodes
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.node import Published
 from pyswarm._core.orchestrator.fit import meets_constraints
 from pyswarm._core.store import Reader
-from pyswarm.model import Task, TaskState
+from pyswarm.model import Availability, Node, NodeState, Task, TaskState
 from pyswarm.model.rules.causes import EXITS, ErrorCause, error_cause
 from pyswarm.model.rules.sickness import NEEDS, sickness
 from pyswarm.model.settings.policies import policy_of, untolerated
@@ -59,3 +58,13 @@ def _check_placement(view: Reader, task: Task) -> Iterator[Violation]:
         if is_open and meets_constraints(other, placement.constraints):
             text = f"{task.name} went to the sick {node.hostname}, and not to {other.hostname}"
             yield Violation("sick nodes", text)
+
+
+def tried_nodes(task: Task) -> tuple[str, ...]:
+    """Return the nodes that a task had to avoid, because its slot could not start there."""
+    return task.tally.tried_nodes if task.tally is not None else ()
+
+
+def takes_tasks(node: Node) -> bool:
+    """Return whether a node is ready, and neither paused nor drained."""
+    return node.state is NodeState.READY and node.spec.availability is Availability.ACTIVE

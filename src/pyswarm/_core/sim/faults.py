@@ -13,11 +13,24 @@ from typing import Any, cast
 import attrs
 
 from pyswarm._base.env import Rng
-from pyswarm._core.sim.executor import ExecutorFaults
 from pyswarm._core.sim.logdisk import DiskFaults
 from pyswarm._core.sim.network import NetworkFaults
 
 WRONG_YEAR_MAX_S = 20 * 365 * 86_400.0
+
+
+@attrs.frozen(kw_only=True)
+class ExecutorFaults:
+    """The durations of operations on tasks, and the probabilities of their failures."""
+
+    prepare_max_s: float = 0.2
+    start_max_s: float = 0.05
+    stop_max_s: float = 0.3
+    rejects: float = 0.0
+    """Chance that a task cannot be prepared."""
+    fails_to_start: float = 0.0
+    mean_lifetime_s: float = 0.0
+    """Tasks crash by themselves after a time between 0 and twice this value. 0 means never."""
 
 
 @attrs.frozen(kw_only=True)
@@ -156,27 +169,3 @@ CONSTANT: dict[str, tuple[str, str, float]] = {
     "old-versions": ("", "old", 0.0),
 }
 """Continuous faults: name → (part, field, the value that turns them off)."""
-
-
-class Decisions:
-    """The random decisions of one history.
-
-    Each decision, such as ``crash-3``, has its own name and randomness, so one decision can be left
-    out while the other decisions stay the same. :mod:`~pyswarm._core.sim.shrinking` relies on that.
-    """
-
-    def __init__(self, rng: Rng) -> None:
-        self._rng = rng
-        # The names of the decisions to take; None means all.
-        self.only: Collection[str] | None = None
-        self._numbers: dict[str, int] = {}
-        self.taken: list[str] = []
-
-    def take(self, kind: str) -> Rng | None:
-        """Return the next decision's own randomness, or None if it is left out."""
-        number = self._numbers[kind] = self._numbers.get(kind, 0) + 1
-        name = f"{kind}-{number}"
-        if self.only is not None and name not in self.only:
-            return None
-        self.taken.append(name)
-        return self._rng.child(name)

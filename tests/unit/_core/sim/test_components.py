@@ -6,13 +6,14 @@ import pytest
 
 from pyswarm._base.env import Rng
 from pyswarm._core.agent import Exited, Operation, OperationDone, Perform, Started
-from pyswarm._core.sim.executor import ExecutorFaults, SimulatedExecutor
+from pyswarm._core.sim.faults import ExecutorFaults
 from pyswarm._core.sim.logdisk import DiskFaults, WriteOutcome
 from pyswarm._core.sim.network import NetworkFaults, SimulatedNetwork
 from pyswarm.model import ContainerSpec, NodeDescription, Role, Task, TaskSpec
 from pyswarm.raft import Entry, EntryKind, HardState, Ready
 from simulator import Faults, World
 from simulator.disk import SimulatedDisk
+from simulator.executor import SimulatedExecutor
 from simulator.gateway import Gateway
 
 NODE = NodeDescription()

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from pyswarm._core.invariants.sickness import takes_tasks, tried_nodes
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.store import Change, Commit, Reader
-from pyswarm.model import Availability, Node, NodeState, Service, Task, TaskState
+from pyswarm.model import Node, Service, Task, TaskState
 from pyswarm.model.rules.causes import preemptor
 from pyswarm.model.rules.sickness import sickness
 from pyswarm.model.settings.policies import policy_of, slot_node, untolerated
@@ -39,36 +40,6 @@ def _is_placement(change: Change) -> bool:
         return False
     was_waiting = change.old is None or change.old.state < TaskState.ASSIGNED
     return was_waiting and change.new.state is TaskState.ASSIGNED
-
-
-def is_active(task: Task) -> bool:
-    """Return whether a task has not been told to stop."""
-    return task.desired_state <= TaskState.COMPLETE
-
-
-def _check_placement(
-    view: Reader, commit: Commit, service: Service, task: Task
-) -> Iterator[Violation]:
-    policy, node = policy_of(service.spec), view.node(task.node_id)
-    if node is None:
-        return
-    if taints := untolerated(node.spec.labels, policy.tolerations):
-        yield Violation("taints", f"{task.name} was placed on a node tainted {taints[0]}")
-    # An update may begin to replace a member in the commit that places the whole gang.
-    replaced = {
-        change.id
-        for change in commit.changes
-        if change.because.code == "update-old-task" and not (change.old and change.old.node_id)
-    }
-    siblings = [
-        other
-        for other in view.tasks_of_service(service.id)
-        if (is_active(other) or other.id in replaced) and other.node_id
-    ]
-    if len(siblings) < policy.gang_size:
-        yield Violation(
-            "gangs", f"{service.spec.name} got only {len(siblings)} of its tasks placed"
-        )
 
 
 def _check_sticky(
@@ -134,11 +105,31 @@ def _may_change_affinities(change: Change) -> bool:
     return bool(change.old.spec.labels != change.new.spec.labels)
 
 
-def tried_nodes(task: Task) -> tuple[str, ...]:
-    """Return the nodes that a task had to avoid, because its slot could not start there."""
-    return task.tally.tried_nodes if task.tally is not None else ()
+def is_active(task: Task) -> bool:
+    """Return whether a task has not been told to stop."""
+    return task.desired_state <= TaskState.COMPLETE
 
 
-def takes_tasks(node: Node) -> bool:
-    """Return whether a node is ready, and neither paused nor drained."""
-    return node.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
+def _check_placement(
+    view: Reader, commit: Commit, service: Service, task: Task
+) -> Iterator[Violation]:
+    policy, node = policy_of(service.spec), view.node(task.node_id)
+    if node is None:
+        return
+    if taints := untolerated(node.spec.labels, policy.tolerations):
+        yield Violation("taints", f"{task.name} was placed on a node tainted {taints[0]}")
+    # An update may begin to replace a member in the commit that places the whole gang.
+    replaced = {
+        change.id
+        for change in commit.changes
+        if change.because.code == "update-old-task" and not (change.old and change.old.node_id)
+    }
+    siblings = [
+        other
+        for other in view.tasks_of_service(service.id)
+        if (is_active(other) or other.id in replaced) and other.node_id
+    ]
+    if len(siblings) < policy.gang_size:
+        yield Violation(
+            "gangs", f"{service.spec.name} got only {len(siblings)} of its tasks placed"
+        )

@@ -8,8 +8,6 @@ ten seconds. The images in :data:`BAD_IMAGES` are missing, slow to prepare, or c
 
 from __future__ import annotations
 
-import attrs
-
 from pyswarm._base.env import Rng
 from pyswarm._core.agent import (
     Exited,
@@ -22,6 +20,7 @@ from pyswarm._core.agent import (
     TaskRejected,
 )
 from pyswarm._core.agent.executor import Returned
+from pyswarm._core.sim.faults import ExecutorFaults
 from pyswarm.errors import SwarmError
 from pyswarm.model.settings.results import RESULT_LIMIT
 
@@ -29,22 +28,7 @@ BAD_IMAGES = MISSING, SLOW, CRASHING = "missing", "slow", "crashing"
 SICK = "cannot create the task's files: Read-only file system"
 SLOW_S = 20.0  # the time to prepare the slow image
 CRASHES_AFTER_S = 0.3
-
 _Outcome = tuple[float, Started | Exited | None, SwarmError | None]  # a delay, a result, an error
-
-
-@attrs.frozen(kw_only=True)
-class ExecutorFaults:
-    """The durations of operations on tasks, and the probabilities of their failures."""
-
-    prepare_max_s: float = 0.2
-    start_max_s: float = 0.05
-    stop_max_s: float = 0.3
-    rejects: float = 0.0
-    """Chance that a task cannot be prepared."""
-    fails_to_start: float = 0.0
-    mean_lifetime_s: float = 0.0
-    """Tasks crash by themselves after a time between 0 and twice this value. 0 means never."""
 
 
 class SimulatedExecutor:

@@ -8,19 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from pyswarm._base.steps import finish
-from pyswarm._core.invariants.state import Violation, is_unplaceable, wanted_tasks
+from pyswarm._core.invariants.state import Violation, wanted_tasks
+from pyswarm._core.invariants.tasks import is_paused, update_settings
 from pyswarm._core.node.queries.convergence import ConvergenceWatcher
 from pyswarm._core.store import Reader
-from pyswarm.model import (
-    Availability,
-    Service,
-    TaskOrigin,
-    TaskState,
-    UpdateConfig,
-    UpdateOrder,
-    UpdateState,
-)
-from pyswarm.model.settings.budgets import max_unavailable, rollback_config
+from pyswarm.model import Service, TaskOrigin, TaskState, UpdateOrder
+from pyswarm.model.settings.budgets import max_unavailable
+from simulator.checks.settled import is_unplaceable
 
 
 def check_waits(view: Reader) -> Iterator[Violation]:
@@ -61,20 +55,3 @@ def _is_stalled(view: Reader, service: Service) -> bool:
     has_more = any(task.id not in replaced for task in old)  # a gang's members wait for room
     is_stop_first = config.order is UpdateOrder.STOP_FIRST
     return is_stop_first and has_more and len(replaced) < max(config.parallelism, 1)
-
-
-def update_settings(service: Service | None) -> UpdateConfig | None:
-    """Return the settings of the update in progress."""
-    if service is None or service.update_status is None:
-        return None
-    state = service.update_status.state
-    if not state.is_under_way:
-        return None
-    rolls_back = state is UpdateState.ROLLBACK_STARTED
-    return (rollback_config(service.spec) if rolls_back else service.spec.update) or UpdateConfig()
-
-
-def is_paused(view: Reader, node_id: str) -> bool:
-    """Return whether a node keeps its tasks and takes no new tasks."""
-    node = view.node(node_id)
-    return node is not None and node.spec.availability is Availability.PAUSE
