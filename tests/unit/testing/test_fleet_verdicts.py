@@ -74,15 +74,24 @@ async def test_assertions_agree_with_the_health_of_a_swarm_after_the_same_loss(e
         assert survives == (spec.name not in ever_unhealthy)
 
 
-def test_a_volume_that_stays_behind_is_a_failure():
-    db = service_spec("db", image="db", mounts=["data:/data"], sticky=False)
+@pytest.mark.parametrize(("source", "keys"), [("data", {"sticky": False}), ("/srv/pg", {})])
+def test_a_volume_that_stays_behind_is_a_failure(source, keys):
+    db = service_spec("db", image="db", mounts=[f"{source}:/data"], **keys)
     agent = service_spec("agent", image="agent", mounts=["cache:/cache"], mode="global")
     fleet = placement.fleet(edge_nodes(""), [db, agent])
     for assertion in fleet.assert_survives, fleet.assert_drains:
-        with pytest.raises(AssertionError, match="local volume data behind"):
+        with pytest.raises(AssertionError, match=f"data in {source} behind"):
             assertion()
         assertion(may_lose_volumes="db")
     fleet.assert_survives(services="agent")
+
+
+def test_a_bind_mount_that_leaves_no_data_behind_is_no_failure():
+    mounts = ["/var/run/docker.sock:/var/run/docker.sock", "/srv/site:/site:ro"]
+    fleet = placement.fleet(edge_nodes("a"), [service_spec("proxy", image="proxy", mounts=mounts)])
+    fleet.assert_survives()
+    for keys in ({"constraints": ON_EDGE}, {"sticky": True}):
+        fleet.deploy(service_spec("db", image="db", mounts=["/srv/pg:/d"], **keys)).assert_drains()
 
 
 def test_the_quorum_can_be_left_out():

@@ -10,6 +10,8 @@ from pyswarm.model.states import MountType, TaskState
 
 NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs")
 """The types of file system with which the local volume driver mounts storage of other hosts."""
+SYSTEM_FOLDERS = ("/dev", "/etc", "/proc", "/run", "/sys", "/tmp", "/var/log", "/var/run")
+"""The folders that a task mounts to reach its host, such as Docker's socket, not to keep data."""
 
 
 def is_local_volume(mount: Mount) -> bool:
@@ -39,6 +41,17 @@ def writes_local_data(spec: TaskSpec) -> bool:
         not mount.read_only and _file_system(mount) not in ("tmpfs", "ramfs")
         for mount in _named_local_mounts(spec)
     )
+
+
+def written_host_paths(spec: TaskSpec) -> list[str]:
+    """Return the sources of the bind mounts in which a task may keep data."""
+    mounts = spec.container.mounts if spec.container is not None else ()
+    paths = (each.source for each in mounts if each.type is MountType.BIND and not each.read_only)
+    return [
+        path
+        for path in paths
+        if not any(f"{path}/".startswith(f"{top}/") for top in SYSTEM_FOLDERS)
+    ]
 
 
 def _file_system(mount: Mount) -> str:
