@@ -183,6 +183,22 @@ def check_losses(seed):
     return check_bounds(fleet.lose(*lost)._step) or bool(is_proved)
 
 
+def check_drains_in_a_row(seed):
+    """Search the orders of a rolling maintenance of all zones that the bounds prove."""
+    rng, is_proved = random.Random(seed), False
+    while not is_proved:
+        after, _ = random_fleet(rng)
+        zones = failure_domains(after._preview.store, "zone")
+        maintenance = _Maintenance(after, {node.id: node for node in after.nodes}, {})
+        with suppress(AssertionError):
+            for name, ids in zones.items():
+                after = maintenance._maintain(after.settled(), name, [ids])
+            is_proved = maintenance._is_proved(after._step, len(zones))
+    maintenance._preview(zones)
+    maintenance._search(zones)
+    return True
+
+
 def crowded_fleet(rng):
     """Return a fleet whose services have several tasks on the node n0."""
     names, specs, existing, used = [f"n{i}" for i in range(4)], [], [], Counter()
@@ -262,7 +278,9 @@ def test_nothing_false_is_proved_in_a_known_difficult_case(check, seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("check", [check_drains, check_one_drain, check_losses, check_release])
+@pytest.mark.parametrize(
+    "check", [check_drains, check_drains_in_a_row, check_one_drain, check_losses, check_release]
+)
 @pytest.mark.seeds("seed", range(8), others=pytest.mark.release)
 def test_what_is_proved_holds_in_every_order(check, seed):
     assert sum(check(10 * seed + offset) for offset in range(10))

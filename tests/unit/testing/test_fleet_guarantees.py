@@ -15,6 +15,7 @@ ON_MEMORY = ["node.labels.type==memory"]
 def only_proofs(monkeypatch):
     monkeypatch.setattr(timing, "WORK_MAX", 0)
     monkeypatch.setattr(drains, "ROLLING_WORK_MAX", 0)
+    monkeypatch.setattr("pyswarm.testing.placement.fleets.PROVED_DRAINS_MAX", 1)
 
 
 def zones(memory_nodes=2, **keys):
@@ -35,6 +36,11 @@ def database(name="db", constraints=ON_MEMORY, **keys):
 
 def apps(**keys):
     return [p.service(name, replicas=12, reserve_cpu=1, **keys) for name in ("web", "api")]
+
+
+def test_an_even_spread_proves_the_drains_of_all_zones_in_a_row(monkeypatch):
+    monkeypatch.setattr(drains.RollingSearch, "step", None)
+    p.fleet(zones(), [database(), *apps()]).assert_drains(any_of="zone")
 
 
 def test_a_priority_proves_the_drain_of_a_zone(only_proofs):
