@@ -69,10 +69,12 @@ def test_a_search_outside_full_labels_continues_where_it_paused(monkeypatch):
     assert cost(100) < 10 * cost(10)
 
 
+@pytest.mark.parametrize("strategy", ["spread", "binpack"])
 @pytest.mark.parametrize("step", ["start", "update", "wait"])
-def test_a_limit_per_label_costs_the_same_for_each_task(step):
+def test_a_limit_per_label_costs_the_same_for_each_task(step, strategy):
     def cost(replicas):
-        swarm = Swarm(**{f"n{n}": {"cpus": 2, "labels": {"zone": n % 4}} for n in range(replicas)})
+        zones = [{"zone": 4 * n // replicas} for n in range(replicas)]
+        swarm = Swarm(strategy, **{f"n{n}": {"cpus": 2, "labels": z} for n, z in enumerate(zones)})
         limit = {"zone": 1 if step == "wait" else replicas // 4}
         work = calls(swarm.add, "web", 1, replicas, max_replicas_per=limit)
 

@@ -235,15 +235,14 @@ class GroupPlacement:
         """Place tasks with the fastest method that applies. Return how many were placed."""
         state = self._state
         is_spread = state.spreads and not group.policy.affinities
-        needs_scan = group.full and not (is_spread and limit_levels(group))
+        needs_scan = group.full and not limit_levels(group)
         is_cacheable = state.spreads or self.by_shape
         if self._must_ask_all or needs_scan or not is_cacheable or self._plugins.has_read_more():
             return self._place_by_score(group, tasks, decisions)
         if is_spread:
             return self._spread(group, tasks, decisions)
-        if not (
-            group.levels or group.policy.affinities or group.key[:2] in state.failures.penalties
-        ):
+        needs_tree = group.levels or group.full or group.policy.affinities
+        if not (needs_tree or group.key[:2] in state.failures.penalties):
             return self._place_by_shape(group, tasks, decisions)
         return self._from_scored_tree(group, tasks, decisions)
 
@@ -359,11 +358,11 @@ class GroupPlacement:
             fits = shape.admits(info) and shape.fits(info) and group.count_on(info) < limit
             return state.fit.score(info, group) if fits else None
 
-        state.logs_load, placed = True, 0
+        state.logs_load, placed, levels = True, 0, limit_levels(group) or group.levels
         while True:  # another demand needs another tree
             demand = self._demand()
             tree = yield from self._rankings.tree(
-                group, shape, group.levels, penalties, state.load_changed, score, demand
+                group, shape, levels, penalties, state.load_changed, score, demand
             )
             placed += yield from self._from_tree(tree, score, group, tasks[placed:], decisions)
             for index in group.replaced:  # their scores hold for this placement only
