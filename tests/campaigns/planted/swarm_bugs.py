@@ -25,7 +25,7 @@ from pyswarm._core.orchestrator.allocate import Allocator
 from pyswarm._core.orchestrator.place import Placer
 from pyswarm._core.orchestrator.restart import Restarts
 from pyswarm._core.orchestrator.rollout import Rollout, SlotPhase
-from pyswarm._core.store import Store, Transaction, transaction
+from pyswarm._core.store import Reader, Store, Transaction, transaction
 from pyswarm.ipam import PortAllocator
 from pyswarm.ipam.ports import DYNAMIC_LOW
 from pyswarm.model import (
@@ -466,6 +466,12 @@ def ignores_affinities(patch: Patch) -> None:
 
 
 WATCHED_OBJECTS = search("objects", managers=1, workers=0)
+
+
+@planted(search("objects", workers=0), finds="applied once: ")
+def forgets_requests_that_share_a_record(patch: Patch) -> None:
+    """A retry is recognised only by a record of its own."""
+    patch.setattr(Reader, "request", lambda self, id: self.get("request", id))
 
 
 @planted(WATCHED_OBJECTS, finds="watches: ")

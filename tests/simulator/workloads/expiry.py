@@ -94,6 +94,10 @@ class ExpiryWorkload(Workload):
             if kind == "request" and new is not None and new.id in self._sent_at:
                 for _, id, _ in new.written:
                     self._written_at[id] = self._sent_at[new.id]
+            elif kind == "request" and new is not None:
+                for request_id, id in zip(new.request_ids, new.resource_ids, strict=True):
+                    if request_id in self._sent_at:
+                        self._written_at[id] = self._sent_at[request_id]
         for change in commit.changes:
             if change.kind == "resource" and (change.new or change.old).spec.kind == KIND:
                 self._check_change(change, self._world.now)

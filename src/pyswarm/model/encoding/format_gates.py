@@ -17,5 +17,5 @@ JOB_CONDITIONS_FORMAT = 13  # from here on, a job's running task meets an explic
 LASTING_PAUSE_FORMAT = 13  # from here on, a change that replaces no task resumes no failed update
 DEPLOYED_VERSIONS_FORMAT = 13  # from here on, a stack's files can catch up with a rotation
 KEPT_ROOM_FORMAT = 13  # from here on, a slot keeps its place under filters, and no forbidden room
-FORWARD_BATCH_FORMAT = 13  # from here on, a follower forwards several requests in one message
+BATCHES_FORMAT = 13  # from here on, requests share a forwarded message and a record
 OBJECTS_FORMAT = 13  # from here on, new kinds are exact, writes keep a ttl, and shared things stay

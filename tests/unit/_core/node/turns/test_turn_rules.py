@@ -120,7 +120,8 @@ def test_a_write_has_the_caller_of_its_own_request(state):
 def test_a_turn_ends_before_it_would_hide_an_acknowledged_write(state):
     decided = decide(state, edit("a", ""), edit("a", "r1"), edit("a", "r2"), edit("b", "r3"))
     assert decided.tx.get("resource", "a") == decided.answers[-1].value
-    assert (len(decided.answers), [*decided.tx.overlays["request"]]) == (2, ["r1"])
+    recorded = [id for id in ("r1", "r2", "r3") if decided.tx.request(id)]
+    assert (len(decided.answers), recorded) == (2, ["r1"])
 
 
 LARGE = edit("a", "r1", status=bytes(3000)), edit("b", "r2", status=bytes(3000))
