@@ -32,6 +32,7 @@ from pyswarm.scheduler.queueing.parked_jobs import ParkedJobs
 from pyswarm.scheduler.tracking.state import ClusterState
 
 FRONT_TASKS = 64  # the lines of ordinary jobs share this many once more tasks wait
+OWN_FRONT_TASKS = 16  # the front of a job with its own rules, all of which each ending revisits
 WHOLE_TASKS_MAX = 1024  # a larger job gets its own line at once
 
 
@@ -192,7 +193,7 @@ class JobLines:
         }
         if not line.parked:
             return
-        wanted = FRONT_TASKS if line.kind.job else self._shared_front
+        wanted = min(FRONT_TASKS, OWN_FRONT_TASKS) if line.kind.job else self._shared_front
         missing = wanted - len(self._blockers(state, line, wanted))
         while missing and line.parked:
             missing -= self._admit(state, line, line.orders[0])
