@@ -6,7 +6,7 @@ mutual TLS for peers and clients, unless ``--plain-etcd`` is given.
 
 - ``write``: ``ObjectHandle.update`` with 256 bytes, beside a put. Each call in flight has its own
   object or key.
-- ``apply``: the same with ``Objects.apply``. In ``contended``, 16 callers apply one name.
+- ``apply``, ``applies``: the same with ``Objects.apply``. In ``contended``, 16 callers apply one name.
 - ``read``: a linearizable ``Objects.get``, beside a get.
 - ``lock``: acquire and release a lock that nobody else wants.
 
@@ -50,9 +50,10 @@ WORKLOADS = {
     "read": ("read", 1),
     "writes": ("write", INFLIGHT),
     "apply": ("apply call", 1),
+    "applies": ("apply call", INFLIGHT),
     "contended": ("contended apply call", CONTENDERS),
 }
-APPLIES = WORKLOADS["apply"][0], WORKLOADS["contended"][0]
+APPLY, CONTENDED = WORKLOADS["apply"][0], WORKLOADS["contended"][0]
 SAMPLES = {1: 15, CONTENDERS: 3, INFLIGHT: 3}
 """How often the calls are counted, by the number of operations in flight."""
 SETTLE_S = 0.005  # an operation has ended on all replicas after this long without a call
@@ -80,15 +81,15 @@ async def operations_of(cluster: Cluster) -> Operations:
     def write(handle: Any) -> Awaitable[None]:
         return handle.update(Setting(f"{next(numbers):0{len(PAYLOAD)}}"))
 
-    def apply() -> Awaitable[object]:
-        return settings.apply(cluster.node_id, Setting(f"{next(numbers):0{len(PAYLOAD)}}"))
+    def apply(name: str = cluster.node_id) -> Awaitable[object]:
+        return settings.apply(f"applied-{name}", Setting(f"{next(numbers):0{len(PAYLOAD)}}"))
 
     async def lock() -> None:
         async with cluster.lock("lock"):
             pass
 
     reads = taking_turns(names, settings.get)
-    applies = dict.fromkeys(APPLIES, apply)
+    applies = {APPLY: taking_turns(names, apply), CONTENDED: apply}
     return {"write": taking_turns(handles, write), "read": reads, "lock": lock, **applies}
 
 
@@ -124,7 +125,7 @@ def etcd_client(port: int, certificates: str = "") -> None:
 
             writes = taking_turns(keys, lambda key: client.put(key, PAYLOAD))
             reads = taking_turns(keys, client.get)
-            applies = dict.fromkeys(APPLIES, lambda: client.put(keys[0], PAYLOAD))
+            applies = {APPLY: writes, CONTENDED: lambda: client.put(keys[0], PAYLOAD)}
             await serve({"write": writes, "read": reads, "lock": lock, **applies})
 
     asyncio.run(run())
