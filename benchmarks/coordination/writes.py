@@ -6,7 +6,8 @@ mutual TLS for peers and clients, unless ``--plain-etcd`` is given.
 
 - ``write``: ``ObjectHandle.update`` with 256 bytes, beside a put. Each call in flight has its own
   object or key.
-- ``apply``, ``applies``: the same with ``Objects.apply``. In ``contended``, 16 callers apply one name.
+- ``apply`` and ``applies``: the same with ``Objects.apply``. In ``contended``, 16 callers apply one
+  name.
 - ``read``: a linearizable ``Objects.get``, beside a get.
 - ``lock``: acquire and release a lock that nobody else wants.
 
