@@ -244,7 +244,8 @@ def connected_daemon() -> Iterator[Daemon]:
     address = _daemon_address()
     if address == "docker":
         raise click.UsageError("this command manages a pyswarm daemon, not a Docker engine")
-    is_socket = "://" in address or Path(address).is_socket()
+    is_missing_socket = address.endswith(".sock") and not os.path.exists(address)
+    is_socket = "://" in address or Path(address).is_socket() or is_missing_socket
     url = address if is_socket else _socket_of(address)
     with ExitStack() as stack:
         stack.enter_context(WaitNotices(f"an answer from {address}").running())

@@ -144,6 +144,12 @@ def test_command_line_options_override_environment_variables(folder: Path) -> No
     assert "no daemon listens" in run("ls", PYSWARM_ON="/nowhere/x").output
 
 
+@pytest.mark.parametrize("command", ["ls", "swarm init"])
+def test_a_missing_socket_is_not_taken_for_a_state_directory(command: str, tmp_path: Path) -> None:
+    said = run(f"--on {tmp_path}/my.sock {command}").output
+    assert f"no daemon listens at {tmp_path}/my.sock: " in said and "--control" in said
+
+
 @pytest.mark.parametrize(
     ("line", "said"),
     [
