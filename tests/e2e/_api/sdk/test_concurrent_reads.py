@@ -119,3 +119,18 @@ async def test_following_a_large_update_takes_few_steps():
         return len(seen)
 
     assert await count_steps(100) < 2 * await count_steps(25)
+
+
+async def test_the_end_of_a_job_is_reported_promptly_however_many_slots_have_not_begun():
+    async def serve(task):
+        await trio.sleep_forever()
+
+    async with LocalSwarm(1, 0, images={"work": serve}, virtual_time=True) as swarm:
+        job = await swarm.managers[0].services.create(
+            "job", image="work", mode="replicated-job", replicas=100_000, max_concurrent=2
+        )
+        with trio.fail_after(2):
+            async for step in job.update_progress():
+                if not step.is_last:
+                    await job.cancel()
+    assert str(step) == "the job was cancelled"

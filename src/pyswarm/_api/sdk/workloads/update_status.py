@@ -31,6 +31,7 @@ SLOTS_SHOWN_MAX = 20  # the most slots that one step lists
 PAUSE_PER_SLOT_S = 0.0005
 """A step reads all slots, so a step for each commit would make following an update quadratic. The
 steps of a large service are therefore this far apart."""
+PAUSE_MAX_S = 5.0  # the longest that this may delay the outcome
 
 
 @exported_by("pyswarm")
@@ -107,8 +108,9 @@ class UpdateSource:
             backend.check_alive()
             async with backend.open_view() as view:
                 step = await backend.run_steps(self.current_step(view, backend.cluster_time()))
-            if step.total > SLOTS_SHOWN_MAX:
-                self._next_at = trio.current_time() + PAUSE_PER_SLOT_S * step.total
+                begun = min(step.total, len(view.tasks_of_service(self._id)))
+            if begun > SLOTS_SHOWN_MAX:
+                self._next_at = trio.current_time() + min(PAUSE_PER_SLOT_S * begun, PAUSE_MAX_S)
             if step != self._last:
                 self._last = step
                 return (step,)
