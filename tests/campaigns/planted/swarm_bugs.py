@@ -190,8 +190,8 @@ def takes_workers_for_managers(patch: Patch) -> None:
     """The role in a peer's certificate is not checked, nor whether the store agrees with it."""
     serve = NodeMachine._serve_forwarded
 
-    def careless(self: NodeMachine, identity: Any, addr: str, number: int, request: Any) -> None:
-        serve(self, attrs.evolve(identity, role=Role.MANAGER), addr, number, request)
+    def careless(self: NodeMachine, identity: Any, addr: str, requests: Any) -> None:
+        serve(self, attrs.evolve(identity, role=Role.MANAGER), addr, requests)
 
     patch.setattr(NodeMachine, "_serve_forwarded", careless)
     patch.setattr(Leadership, "is_manager", lambda *_: True)
