@@ -30,6 +30,11 @@ RELEASED = {
     "STICKY_WAIT": "the sticky slot waits for",
     "AUTOMATIC_ROLLBACK": "update rolled back",
     "LAST_GOOD_ROLLBACK": "manually requested rollback to the last good spec",
+    "NOT_A_MANAGER": (
+        "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster "
+        "state. Please run this command on a manager node or promote the current node to a manager."
+    ),
+    "TOKEN_ERROR": "A valid join token is necessary to join this cluster",
 }
 
 
