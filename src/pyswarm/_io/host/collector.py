@@ -32,11 +32,12 @@ leader whose followers could start an election."""
 
 PYTHON_THRESHOLDS = (700 if sys.version_info < (3, 13) else 2000, 10)
 
-RAISED_THRESHOLDS = (10_000, 10, 10)
+RAISED_THRESHOLDS = (4000, 10, 10)
 """With Python's thresholds, the objects of the writes in flight survive two collections. They then
-count as long-lived, and cause a full collection every few thousand writes."""
+count as long-lived, and cause a full collection every few thousand writes. A higher one gains
+nothing, and keeps the program's own garbage for longer."""
 
-FROZEN_THRESHOLDS = (10_000, 1, 3)
+FROZEN_THRESHOLDS = (3000, 3, 6)
 """Survivors are frozen only by a full collection, so those remain about as frequent as with
 Python's thresholds, which keeps each of them short."""
 
@@ -45,6 +46,7 @@ _users = 0
 _change: tuple[tuple[int, ...], tuple[int, ...]] | None = None  # the thresholds before and after
 
 
+@trio.lowlevel.enable_ki_protection
 async def keep_thresholds(raised: tuple[int, int, int]) -> None:
     """Raise the collector's thresholds until the last such task of the process is cancelled. Those
     that the program chooses, before or meanwhile, stay as they are."""

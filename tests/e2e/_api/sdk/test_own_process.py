@@ -218,7 +218,7 @@ def test_the_child_tunes_its_garbage_collector_by_default(options, is_tuned):
     admission = [node_parts.label_with_gc_threshold]
     with Cluster.init(own_process=True, admission=admission, **options) as cluster:
         service = cluster.services.create("idle", command=["true"], replicas=0)
-        assert (service.spec.labels["threshold"] == "10000") is is_tuned
+        assert (service.spec.labels["threshold"] == "3000") is is_tuned
 
 
 def test_a_function_of_the_main_program_is_refused(monkeypatch):
