@@ -496,7 +496,7 @@ async def test_unsupported_methods_raise_unimplemented(dockerd: EngineProcess) -
             await swarm.backup("/nowhere")
         with pytest.raises(Unimplemented, match=r"leave\(\) is not supported"):
             await swarm.leave()
-        with pytest.raises(Unimplemented, match=r"transaction\(\) is not supported"):
+        with pytest.raises(Unimplemented, match="a transaction is not supported"):
             swarm.transaction()
         with pytest.raises(Unimplemented, match=r"objects\(\) is not supported"):
             swarm.controller(Converged, print)
