@@ -49,6 +49,7 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model.images import ImageReference
 from pyswarm.model.keywords.build import service_spec
 from pyswarm.model.rules.limits import FILES, LABELS, MOUNTS, NETWORKS, VARIABLES
+from pyswarm.model.settings import probes
 from pyswarm.model.specs import RestartPolicy, Ulimit
 from pyswarm.model.states import RestartCondition
 
@@ -127,7 +128,7 @@ def _health_test(entry: Entry) -> tuple[str, ...]:
     if entry.value.__class__ is ScalarNode:
         return "CMD-SHELL", text(entry)
     test = texts(entry)
-    if test and test[0] not in ("CMD", "CMD-SHELL", "NONE"):
+    if test and test[0] not in ("CMD", "CMD-SHELL", "NONE", *probes.FORMS):
         raise entry.refuse("this list would run no health check", "begin it with CMD")
     return test
 

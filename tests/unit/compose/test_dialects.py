@@ -62,6 +62,12 @@ def test_an_empty_variable_and_no_restart_hold_in_every_dialect(dialect):
     assert task.restart.condition is RestartCondition.NONE
 
 
+@pytest.mark.parametrize("test", [("TCP", "80"), ("HTTP", "80", "/health")])
+def test_a_probe_needs_no_cmd(test):
+    (task,) = load(f"healthcheck: {{test: [{', '.join(test)}]}}")
+    assert task.container.healthcheck.test == test
+
+
 def test_a_health_check_without_cmd_is_refused():
     with pytest.raises(InvalidArgument, match="begin it with CMD"):
         load("healthcheck: {test: [curl, localhost]}")
