@@ -40,6 +40,7 @@ from pyswarm._runtime.tls.exchange import CertificateRequest, CertificateRespons
 from pyswarm.ca import JoinToken
 from pyswarm.errors import DeadlineExceeded, Unavailable
 from pyswarm.model import NodeDescription, Role
+from pyswarm.model.encoding.formats import FORMAT, FORMAT_LABEL
 from pyswarm.model.session import ManagerAddress, ToAgent
 
 JOINS_A_CONNECTION = 50
@@ -64,7 +65,8 @@ class LightWorker:
     """One agent with a certificate and an endpoint of its own."""
 
     def __init__(self, description: NodeDescription) -> None:
-        self._description = description
+        labels = {**description.engine_labels, FORMAT_LABEL: str(FORMAT)}
+        self._description = attrs.evolve(description, engine_labels=labels)
         self._network = TlsNetwork().for_node("127.0.0.3:0", None)
         self._key, self._csr = joining.new_key_and_csr()
         self._timer = trio.CancelScope()

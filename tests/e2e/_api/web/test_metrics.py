@@ -8,6 +8,7 @@ import shutil
 import subprocess
 from pathlib import Path
 from urllib.error import URLError
+from urllib.parse import urlsplit
 from urllib.request import urlopen
 
 import pytest
@@ -97,7 +98,7 @@ async def test_prometheus_scrapes_the_metrics(tmp_path) -> None:
             return []  # Prometheus has not started yet
 
     async with Cluster.init() as cluster, cluster.web("127.0.0.1:0") as page:
-        target = page.url.removeprefix("http://").rstrip("/")
+        target = urlsplit(page.url).netloc
         (tmp_path / "prometheus.yml").write_text(
             "global: {scrape_interval: 1s}\n"
             f"scrape_configs: [{{job_name: swarm, static_configs: [{{targets: ['{target}']}}]}}]\n"

@@ -34,7 +34,9 @@ KNOWN = {
     "/inspect */body/HostnamePath": "the same",
     "/inspect */body/ResolvConfPath": "the same",
     "/attached afterwards/body/Sandbox*": "the namespace ends with the holder",
-    "*/Networks/ingress/IPPrefixLen": "the ingress network is larger than Docker's",
+    "*/Networks/*/IPPrefixLen": "an overlay network is larger than Docker's by default",
+    "/network front/body/Containers/*/IPv4Address": "the same",
+    "/network front/body/IPAM/Config": "the same",
     "/info/body/NEventsListener": "the daemon listens to the engine's events",
 }
 """Patterns of paths within the answers, and why they differ."""
