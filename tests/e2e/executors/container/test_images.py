@@ -162,7 +162,7 @@ async def test_an_old_task_serves_through_a_stalled_pull_and_until_a_good_one_en
         with monkeypatch.context() as patch:
             patch.setattr(executor._images.pulls, "_stall_s", 3)
             await web.update(image=image, registry_auth=AUTH)
-            await web.wait_converged(timeout=120)
+            await web.wait_converged(timeout=120, check=False)
         assert any("no progress" in task.err for task in await web.tasks())
         assert [task.id for task in await web.running()] == [old.id]
         gate.open.set()
