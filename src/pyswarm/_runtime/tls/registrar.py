@@ -39,6 +39,7 @@ from pyswarm._runtime.tls.external import PLUGIN, issue
 from pyswarm._runtime.tls.wire import pack_error
 from pyswarm.errors import (
     AlreadyExists,
+    Cancelled,
     ExternalCAFailed,
     FailedPrecondition,
     NotFound,
@@ -163,6 +164,9 @@ class Registrar:
             try:
                 if (answer := await work()) is not None:
                     self._endpoint.send(addr, answer, node_id)
+            except Cancelled as error:  # only this node stops, so the peer can ask another
+                stopped = Unavailable(error.message, outcome="unknown")
+                self._endpoint.send(addr, refusal(stopped), node_id)
             except SwarmError as error:
                 self._endpoint.send(addr, refusal(error), node_id)
             finally:

@@ -10,6 +10,8 @@ from urllib.request import urlopen
 import pytest
 import trio
 
+from pyswarm._runtime.tls.registrar import Registrar
+from pyswarm.errors import Cancelled
 from support.documented import BLOCK, ROOT
 from support.recipes import running, section
 from support.recovery import SECRET, Note, replicas, write
@@ -75,3 +77,17 @@ async def test_the_gunicorn_recipe_migrates_once_and_restarts_without_a_quorum(
             await group.crash(0)
     with running(server, tmp_path):
         await serves(b"dark")
+
+
+async def test_a_replica_asks_again_if_a_manager_stops_during_its_join(tmp_path, monkeypatch):
+    begin, stops = Registrar._begin_join, [Cancelled("the node has stopped: crashed")]
+
+    async def stop_once(*arguments):
+        if stops:
+            raise stops.pop()
+        await begin(*arguments)
+
+    monkeypatch.setattr(Registrar, "_begin_join", stop_once)
+    async with replicas(tmp_path, 3) as group:
+        await write(group, "kept")
+        assert not stops and len(group.running) == 3
