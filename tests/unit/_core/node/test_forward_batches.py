@@ -3,7 +3,7 @@
 import attrs
 import pytest
 
-from pyswarm._base.machine import Caller, Reason
+from pyswarm._base.machine import Caller
 from pyswarm._core.node import Call, FromPeer
 from pyswarm._core.node.base.calls import BATCH_BYTES_MAX
 from pyswarm._core.node.base.inputs import CallBatch
@@ -47,10 +47,7 @@ def test_a_renewal_does_not_wait_in_a_batch():
 
 def test_a_leader_of_the_previous_release_gets_no_batch():
     cluster = SteppedCluster.formed(3)
-    store = cluster["m2"].store
-    tx = store.begin(store.version + 1, cluster.now)
-    tx.update(attrs.evolve(store.swarm, format=12), Reason("test"))
-    store.install(tx)
+    cluster.store_in_format("m2", 12)
     sent = send_together(cluster, creation("a"), creation("b"))
     assert [type(message) for message in sent] == [ForwardRequest, ForwardRequest]
 
