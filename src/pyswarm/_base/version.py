@@ -1,3 +1,3 @@
 """The version of pyswarm. The build reads it from here (see ``pyproject.toml``)."""
 
-__version__ = "2.0.0.dev0"
+__version__ = "2.0.0"
