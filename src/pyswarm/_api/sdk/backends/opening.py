@@ -26,11 +26,16 @@ from pyswarm.errors import InvalidArgument
 if TYPE_CHECKING:
     from pyswarm import Cluster
 
+SWITCHES = ("elastic", "force_new_cluster", "own_process", "own_thread", "shared", "tune_gc")
+
 
 def start_node(constructor: str, parameters: Mapping[str, Any]) -> Startable[Cluster]:
     """Return the block for a call of a constructor, given the values of all its parameters."""
     arguments = {**parameters, **parameters.get("options", {})}
     arguments.pop("options", None)
+    for name in SWITCHES:
+        if isinstance(value := arguments.get(name), str):  # even "false" would count as true
+            raise InvalidArgument(f"{name} must be True or False, not {value!r}")
     cls, shared = arguments.pop("cls"), arguments.pop("shared", False)
     if shared:
         require_unix("shared=True")
