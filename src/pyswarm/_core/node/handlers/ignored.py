@@ -202,8 +202,14 @@ def without_nodes(spec: ServiceSpec, view: Reader) -> Iterator[str]:
     )
 
 
-def ignored_in_network(spec: NetworkSpec) -> Iterator[str]:
-    """Yield a warning for each setting of a network that has no effect."""
+def ignored_in_network(spec: NetworkSpec, *, shares_network: bool) -> Iterator[str]:
+    """Yield a warning for each setting of a network that has no effect. ``shares_network`` is
+    whether the node's tasks run without overlay networking."""
+    if spec.internal and spec.driver == "overlay" and shares_network:
+        yield (
+            f"network {spec.name} is internal, but this node has no overlay networking, so its "
+            "tasks can still connect to the outside; see docs/how-to/networks.md for what it needs"
+        )
     if spec.ipam.options and not has_custom_ipam(spec):
         names = ", ".join(spec.ipam.options)
         yield f"network {spec.name}: the default IPAM driver has no options, and ignores {names}"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm import InvalidArgument
+from pyswarm import Cluster, InvalidArgument
 from pyswarm.model import IPAMOptions
 from support.swarms import one_node
 
@@ -46,6 +46,14 @@ async def test_network_warns_about_ignored_settings() -> None:
             "network odd: the default IPAM driver has no options, and ignores a",
             "network odd gets no IPv6 addresses; give it an IPv6 subnet",
         )
+
+
+async def test_an_internal_network_warns_if_tasks_share_the_network_of_their_host() -> None:
+    async with Cluster.init() as cluster:
+        [warning] = (await cluster.networks.create("back", internal=True)).warnings
+        assert "can still connect to the outside" in warning
+    async with one_node() as simulated:
+        assert (await simulated.networks.create("back", internal=True)).warnings == ()
 
 
 @pytest.mark.parametrize("way", ["stack", "apply", "update"])
