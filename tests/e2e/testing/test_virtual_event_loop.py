@@ -453,28 +453,25 @@ def test_the_failover_operator_never_has_two_primaries(example):
     assert "= 10 passed in " in output, output
 
 
-RACE = """\
+TWO_COMMITS = """\
 -    async with cluster.transaction() as tx:  # one commit, so that there are never two primaries
 -        tx.services.update(members[0], label_add={"primary": db.name}, env_add="PRIMARY=1")
 -        if primary is not None:
 -            tx.services.update(primary, label_rm="primary", env_rm="PRIMARY")
-+    demote = [primary.update(label_rm="primary", env_rm="PRIMARY")] if primary else []
-+    promote = members[0].update(label_add={"primary": db.name}, env_add="PRIMARY=1")
-+    await asyncio.gather(*demote, promote)
++    await members[0].update(label_add={"primary": db.name}, env_add="PRIMARY=1")
++    if primary is not None:
++        await primary.update(label_rm="primary", env_rm="PRIMARY")
 """
 
 
 @pytest.mark.release
-def test_a_race_in_the_failover_operator_is_caught_and_replayed(example):
-    old, new = ("".join(re.findall(rf"(?m)^[{sign}](.*\n)", RACE)) for sign in "-+")
+def test_a_failover_in_two_commits_is_caught_and_replayed(example):
+    old, new = ("".join(re.findall(rf"(?m)^[{sign}](.*\n)", TWO_COMMITS)) for sign in "-+")
     operator = example / "failover_operator.py"
     assert old in operator.read_text()
     operator.write_text(operator.read_text().replace(old, new))
 
-    # About one seed in a hundred shows the race, and a change of timing moves it to other seeds.
-    output = run_pytest("pytest --swarm-seed=139", example)
-    if "= 1 passed in " in output:
-        output = run_pytest("pytest -x --swarm-seeds=1000", example)
+    output = run_pytest("pytest -x", example)  # only some seeds lose the primary's node for long
     failure = re.search(r"AssertionError: version \d+ has the primaries .*", output)[0]
     replayed = run_pytest(re.search(r"(?m)^pytest .* --swarm-seed=\d+$", output)[0], example)
     assert failure in replayed and "= 1 failed in " in replayed
