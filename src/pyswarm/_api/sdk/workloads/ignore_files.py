@@ -160,8 +160,12 @@ def _read(directory: str, name: str) -> list[_IgnoreFile]:
 def _parse(directory: str, name: str, data: bytes) -> _IgnoreFile:
     from pyswarm._base.document.reader import decode
 
+    if name == IGNORE_FILE or b"\0" in data:
+        text = decode(data, name)
+    else:  # Git compares bytes, so its files may have comments in any encoding
+        text = data.decode(errors="surrogateescape").replace("\ufeff", "")
     rules = []
-    for line in normalize("NFC", decode(data, name)).splitlines():  # macOS may decompose accents
+    for line in normalize("NFC", text).splitlines():  # macOS may decompose accents
         pattern = (line if line.endswith("\\ ") else line.rstrip()).removeprefix("!")
         if pattern.strip("/") and not line.startswith("#"):
             try:

@@ -153,6 +153,13 @@ def test_an_inner_ignore_file_overrides_an_outer_one(tmp_path):
         listed(tmp_path)
 
 
+@pytest.mark.parametrize("comment", ["café".encode("latin-1"), "日志".encode("gbk"), b"\x1b[0m"])
+def test_a_gitignore_need_not_be_utf_8(tmp_path, comment):
+    create(tmp_path, "shop/a.py shop/b.log shop/privé")
+    (tmp_path / ".gitignore").write_bytes(b"# %b\n%b\n*.log\npriv\xc3\xa9" % (comment, comment))
+    assert listed(tmp_path / "shop") == "a.py"
+
+
 def test_gitignore_files_apply_from_the_top_of_the_repository(tmp_path):
     create(tmp_path, ".gitignore", "*.py")  # it belongs to no repository of this project
     top = tmp_path / "project"
