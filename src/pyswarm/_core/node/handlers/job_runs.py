@@ -1,7 +1,7 @@
 """Decides whether a change of a job starts a new run. Every update and rollback passes this table.
 
-A job's *work* is what it computes: its image, command, code, environment, mounts and configs, and
-whether it has replicas and keeps results. A map's is its function, items and code.
+A job's *work* is what it computes: its image, command, code, workdir, environment, mounts and
+configs, and whether it has replicas and keeps results. A map's is its function, items and code.
 Secrets, limits and placement are not work.
 
 =========================  ================================================================
@@ -119,6 +119,7 @@ def _work_of(spec: ServiceSpec) -> dict[str, object]:
     configs = [one for one in container.configs if not is_part(one)]
     return work | {
         "image": _image_of(container.image),
+        "workdir": container.dir,
         "environment": dict(entry.partition("=")[::2] for entry in container.env),
         "mounts": container.mounts,
         "configs": sorted((one.config_id, one.target) for one in configs),

@@ -23,6 +23,7 @@ SETTINGS = [
 WORK = {
     "image": {"image": "work" + DIGEST},
     "command": {"args": ["other"]},
+    "workdir": {"workdir": "/srv/releases/2"},
     "environment": {"env_add": {"A": "b"}},
     "mounts": {"mounts": ["data:/data"]},
     "configs": {"configs": ["settings"]},
