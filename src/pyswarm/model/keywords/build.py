@@ -305,7 +305,8 @@ class ServiceOptions(TypedDict, total=False):
     """The fraction of tasks that may fail before the update counts as failed."""
     update_order: Annotated[UpdateOrder | str, UPDATE]
     """``"stop-first"`` (the default), ``"start-first"``, or ``"auto"``, which starts the new task
-    first unless the service publishes a fixed host port or sets ``max_replicas_per_node``."""
+    first unless the service publishes a fixed host port, writes to a named local volume or sets
+    ``max_replicas_per_node``."""
     rollback: Annotated[UpdateConfig | Mapping[str, object], ROLLBACK]
     """All settings of rollbacks. The ``rollback_…`` keywords override its fields."""
     rollback_parallelism: Annotated[int, ROLLBACK]

@@ -20,12 +20,19 @@ from pyswarm.model.keywords.commands import text_variables
 from pyswarm.model.keywords.spec_paths import Path, value_at
 from pyswarm.model.labels import with_user_labels
 from pyswarm.model.objects import Config, Network, Secret, Task
-from pyswarm.model.parse import check_port_count, parse_duration, parse_ports, parse_reference
+from pyswarm.model.parse import (
+    check_port_count,
+    parse_duration,
+    parse_mount,
+    parse_ports,
+    parse_reference,
+)
 from pyswarm.model.resources import listed_resources
 from pyswarm.model.settings.code import CODE_ROOT, is_part, is_part_name, parts_of
 from pyswarm.model.settings.env_secrets import TARGET_PREFIX, env_secrets_of, variable_of
 from pyswarm.model.settings.functions import service_command
-from pyswarm.model.settings.host_ports import AUTO, auto_order
+from pyswarm.model.settings.host_ports import fixed_host_ports
+from pyswarm.model.settings.local_volumes import writes_local_data
 from pyswarm.model.settings.probes import parse_ready
 from pyswarm.model.settings.shares import parse_reservation
 from pyswarm.model.specs import (
@@ -43,10 +50,11 @@ from pyswarm.model.specs import (
     SecretReference,
     ServiceMode,
     ServiceSpec,
+    TaskSpec,
     UpdateConfig,
     total_completions,
 )
-from pyswarm.model.states import EndpointMode
+from pyswarm.model.states import EndpointMode, UpdateOrder
 from pyswarm.model.strings import trimmed
 
 R = TypeVar("R", SecretReference, ConfigReference)
@@ -403,6 +411,19 @@ def _in_both(added: Iterable[object], dropped: Iterable[object]) -> list[str]:
     return sorted(set(map(_capability, added)) & set(map(_capability, dropped)))
 
 
+def _auto_order(spec: ServiceSpec, options: Options, key: str) -> UpdateOrder:
+    """Return start-first, unless a new task may not fit beside the old one, or both would write to
+    the same volume."""
+    mounts = options.get("mounts", spec.task.container.mounts if spec.task.container else ())
+    container = ContainerSpec("", mounts=tuple(map(parse_mount, _elements("mounts", mounts))))
+    is_exclusive = (
+        options.get("max_replicas_per_node", spec.task.placement.max_replicas)
+        or fixed_host_ports(_endpoint(spec, options, key))
+        or writes_local_data(TaskSpec(container=container))
+    )
+    return UpdateOrder.STOP_FIRST if is_exclusive else UpdateOrder.START_FIRST
+
+
 def _group(cls: type[RestartPolicy | UpdateConfig], *path: str) -> Rule:
     """Return the rule for a keyword such as ``update``, and for the keywords of its fields
     (``update_delay``). Fields that are not named keep their values."""
@@ -423,9 +444,8 @@ def _group(cls: type[RestartPolicy | UpdateConfig], *path: str) -> Rule:
                 raise InvalidArgument(f"{prefix} has no {name!r}; it has {', '.join(names)}")
             if name in ("delay", "window", "monitor") and content is not None:
                 fields[name] = parse_duration(content)
-        if fields.get("order") == AUTO:
-            limit = options.get("max_replicas_per_node", spec.task.placement.max_replicas)
-            fields["order"] = auto_order(_endpoint(spec, options, key), has_node_limit=bool(limit))
+        if fields.get("order") == "auto":
+            fields["order"] = _auto_order(spec, options, key)
         return attrs.evolve(whole or cls(), **fields)
 
     return Rule((path,), compute)

@@ -9,10 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from pyswarm.model.specs import EndpointSpec, PortConfig
-from pyswarm.model.states import Protocol, PublishMode, UpdateOrder
-
-AUTO = "auto"
-"""An additional update order: start-first, unless a new task may not fit beside the old task."""
+from pyswarm.model.states import Protocol, PublishMode
 
 
 def fixed_host_ports(endpoint: EndpointSpec | None) -> tuple[tuple[int, Protocol], ...]:
@@ -24,13 +21,6 @@ def fixed_host_ports(endpoint: EndpointSpec | None) -> tuple[tuple[int, Protocol
         for port in endpoint.ports
         if port.publish_mode is PublishMode.HOST and port.published_port
     )
-
-
-def auto_order(endpoint: EndpointSpec | None, *, has_node_limit: bool = False) -> UpdateOrder:
-    """Return the order that ``"auto"`` stands for with this endpoint. ``has_node_limit`` says that
-    the service limits its replicas per node, which blocks a successor in the same way."""
-    is_exclusive = has_node_limit or fixed_host_ports(endpoint)
-    return UpdateOrder.STOP_FIRST if is_exclusive else UpdateOrder.START_FIRST
 
 
 def published_on_host(ports: tuple[PortConfig, ...]) -> tuple[PortConfig, ...]:

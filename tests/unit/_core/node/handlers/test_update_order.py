@@ -127,6 +127,16 @@ def test_auto_order_is_resolved_from_the_spec(ports: list[str], order: UpdateOrd
     assert service_spec("web").update is None, "where nothing is said, Swarm's stop-first"
 
 
+def test_auto_never_lets_two_tasks_write_to_one_volume() -> None:
+    db = service_spec("db", mounts=["data:/data"], update_order="auto")
+    assert db.update.order is UpdateOrder.STOP_FIRST
+    assert changed(db, {"rollback_order": "auto"}).rollback.order is UpdateOrder.STOP_FIRST
+    reader = service_spec("web", mounts=["data:/data:ro"], update_order="auto")
+    assert reader.update.order is UpdateOrder.START_FIRST
+    writer = changed(reader, {"mount_add": "logs:/logs", "update_order": "auto"})
+    assert writer.update.order is UpdateOrder.STOP_FIRST
+
+
 def test_auto_stops_first_if_the_replicas_per_node_are_limited() -> None:
     limited = service_spec("web", max_replicas_per_node=1, update_order="auto")
     assert limited.update.order is UpdateOrder.STOP_FIRST
