@@ -24,7 +24,9 @@ LEADS = {
     "events --since": _PAST_EVENTS,
     "events --until": _PAST_EVENTS,
     "get": "`pyswarm ps` lists tasks, `pyswarm service ls` services, and `pyswarm node ls` nodes.",
+    "inspect --hide-secrets": "Leave it out: secrets are hidden unless you pass --show-secrets.",
     "member": "`pyswarm node ls` lists the nodes.",
+    "object apply --skip-owned": "Leave it out: owned objects are always skipped.",
     "restart": _RESTART,
     "rollout": "Use `pyswarm service update` or `pyswarm service rollback`.",
     "run --gpus": _RESERVE_GPUS,
@@ -36,6 +38,8 @@ LEADS = {
     "service restart": _RESTART,
     "service start": "`pyswarm service scale SERVICE=N` starts tasks.",
     "service stop": "`pyswarm service scale SERVICE=0` stops every task.",
+    "service update --no-rerun": "Leave it out: a job continues its run unless its work changes.",
+    "simulate --workload": "Pass --stack FILE to simulate your own services.",
     "snapshot": "Use `pyswarm backup` or `pyswarm restore`.",
     "system": "`pyswarm status` shows the swarm. Ended tasks are pruned automatically, and "
     "`pyswarm volume ls` lists the volumes.",
