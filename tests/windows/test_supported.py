@@ -133,8 +133,10 @@ def test_paths_are_stored_in_a_form_that_linux_reads():
         assert (container.command, container.env) == (("/srv/web",), ("ROOT=/srv/web",))
 
 
-def test_the_simulator_runs():
-    result = CliRunner().invoke(command, "simulate --seeds 1", catch_exceptions=False)
+def test_the_simulator_runs(tmp_path):
+    (stack := tmp_path / "stack.yml").write_text("services: {web: {image: a}}")
+    arguments = ["simulate", "--stack", str(stack), "--seeds", "1"]
+    result = CliRunner().invoke(command, arguments, catch_exceptions=False)
     assert result.exit_code == 0, result.output
 
 
