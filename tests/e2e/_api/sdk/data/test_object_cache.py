@@ -41,7 +41,7 @@ async def test_a_cache_is_filled_on_entry_and_follows_every_kind_of_change():
             assert flags == dict(flags) == {"Dark-Mode": Flag(1)}
             assert flags.get("Dark-Mode") is flags["Dark-Mode"]
             assert ("Dark-Mode" in flags, "dark-mode" in flags, 1 in flags) == (True, False, False)
-            assert flags.get("other", 5) == 5
+            assert flags.get("other", 5) == flags.get(["no name"], 5) == 5
             before = flags.snapshot()
             await first.remove()
             await objects.create("dark-mode", Flag(2))
