@@ -369,7 +369,7 @@ def ca(
     with connected(write=rotate) as cluster:
         if rotate:
             files = ca_cert, ca_key, cross_signed
-            cert, key, signed = map(_read_pem, files)
+            cert, key, signed = (path.read_bytes() if path else None for path in files)
             rotation = cluster.rotate_ca(cert=cert, key=key, cross_signed=signed)
             if node_cert_expiry is not None:
                 cluster.update(node_cert_expiry=node_cert_expiry)
@@ -400,7 +400,7 @@ def rotate_keys(
     old root, so remove the nodes that will not come back.
     """
     files = ca_cert, ca_key, cross_signed
-    cert, key, signed = map(_read_pem, files)
+    cert, key, signed = (path.read_bytes() if path else None for path in files)
     with connected(write=True) as cluster:
         rotation = cluster.rotate_keys(wait=False, cert=cert, key=key, cross_signed=signed)
         if not waiting.detach:
@@ -431,9 +431,3 @@ def _follow_rotation(cluster: Cluster, rotation: Rotation, waiting: Waiting) -> 
         shown = line
         with suppress(DeadlineExceeded):
             rotation.wait(timeout=PROGRESS_S)
-
-
-def _read_pem(path: Path | None) -> bytes | None:
-    from pyswarm._base.document.reader import decode
-
-    return decode(path.read_bytes(), str(path)).encode() if path else None
