@@ -59,6 +59,7 @@ from pyswarm._runtime import callers
 from pyswarm.errors import (
     FailedPrecondition,
     InvalidArgument,
+    Locked,
     PermissionDenied,
     SwarmError,
     Unavailable,
@@ -319,8 +320,9 @@ def dashboard_block(
     async def serving() -> AsyncIterator[Dashboard]:
         where = options(address, token=token, certificate=certificate)
         if token is None:
-            # A worker, a credential, a Docker swarm and a manager of 1.5 keep the random one.
-            with suppress(FailedPrecondition, PermissionDenied, Unimplemented):
+            # A worker, a credential, a Docker swarm and a manager of 1.5 keep the random one. So
+            # does the client of a node that is down or locked, whose page then says that.
+            with suppress(FailedPrecondition, Locked, PermissionDenied, Unavailable, Unimplemented):
                 where = attrs.evolve(where, token=await cluster._dashboard_token() or where.token)
         async with served(lambda: cluster, where) as dashboard:
             yield dashboard

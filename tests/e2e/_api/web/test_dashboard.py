@@ -14,7 +14,7 @@ import pytest
 import trio
 from trio_websocket import open_websocket_url
 
-from pyswarm import Cluster, Grants
+from pyswarm import Cluster, Grants, blocking
 from pyswarm._api.web import feed
 from pyswarm.errors import InvalidArgument
 from pyswarm.testing import LocalSwarm
@@ -304,6 +304,16 @@ async def test_on_loopback_only_metrics_need_no_token_and_it_survives_a_restart(
             found = [await trio.to_thread.run_sync(status, f"{root}/{path}") for path in paths]
             assert found == [404, 404, 404, 404, 200, 200]
     assert tokens[0] == tokens[1] != tokens[2]
+
+
+def test_a_client_opens_the_dashboard_while_its_node_is_down(tmp_path) -> None:
+    with (
+        blocking.Cluster.open_or_init(tmp_path, shared=True) as node,
+        blocking.Cluster.connect(tmp_path) as client,
+    ):
+        node.close()
+        with client.web("127.0.0.1:0") as page, urlopen(page.url, timeout=30) as answer:
+            assert answer.status == 200
 
 
 def test_non_loopback_dashboard_requires_tls_and_a_token() -> None:
