@@ -8,7 +8,7 @@ import pytest
 from pyswarm._core.node.queries.convergence import ConvergenceWatcher
 from pyswarm._core.orchestrator.leases import Leases
 from pyswarm.ipam import PoolExhausted, PoolOverlap, PortInUse
-from pyswarm.model.objects import VXLAN_OPTION, Endpoint, Service
+from pyswarm.model.objects import VXLAN_OPTION, Endpoint, Network, Service
 from pyswarm.model.session import OVERLAY_LABEL
 from pyswarm.model.specs import (
     EndpointSpec,
@@ -16,6 +16,7 @@ from pyswarm.model.specs import (
     IPAMConfig,
     IPAMOptions,
     NetworkAttachmentConfig,
+    NetworkSpec,
     PortConfig,
     RestartPolicy,
     ServiceSpec,
@@ -419,3 +420,12 @@ def test_services_that_do_not_fit_into_a_turn_get_their_ports_in_later_turns() -
     assert not all(published(world, service.id) for service in services)
     world.run(1)
     assert all(published(world, service.id) for service in services)
+
+
+def test_networks_that_do_not_fit_into_a_turn_get_their_subnets_in_later_turns() -> None:
+    world = ReconcilerHarness(changes_max=8, twins=False)
+    networks = [Network(name, NetworkSpec(name)) for name in "abcdef"]
+    world.turn(lambda tx: [tx.create(network, WHY) for network in networks])
+    assert not all(network.ipam for network in world.store.networks())
+    world.run(1)
+    assert all(network.ipam for network in world.store.networks())

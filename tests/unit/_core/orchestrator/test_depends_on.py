@@ -12,13 +12,15 @@ from pyswarm.model.specs import (
     GlobalJob,
     Healthcheck,
     ReplicatedJob,
+    RestartPolicy,
     ServiceSpec,
     TaskSpec,
 )
-from pyswarm.model.states import TaskState
+from pyswarm.model.states import RestartCondition, TaskState
 from support.reconciler_harness import WHY, Program, ReconcilerHarness, make_spec
 
 SLOW = Program(prepare=5.0)
+GPU = Resources(generic=(GenericResource("gpu", 1),))
 
 
 def two(world: ReconcilerHarness) -> tuple[str, str]:
@@ -85,21 +87,41 @@ def test_a_running_job_meets_an_explicit_condition_from_the_move_to_format_13(co
     assert len(world.live(web)) == 1
 
 
-def test_a_global_job_is_not_waited_for_on_a_node_that_lacks_its_device() -> None:
-    world, gpu = ReconcilerHarness(2), Resources(generic=(GenericResource("gpu", 1),))
-    node = world.store.node("n1")
-    equipped = replace(node, description=attrs.evolve(node.description, resources=gpu))
+def equip(world: ReconcilerHarness, node_id: str, resources: Resources) -> None:
+    node = world.store.node(node_id)
+    equipped = replace(node, description=attrs.evolve(node.description, resources=resources))
     world.turn(lambda tx: tx.update(equipped, WHY))
+
+
+def gpu_job_and_dependant(world: ReconcilerHarness, **fields: object) -> tuple[str, str]:
     world.programs["app:slow"] = Program(ends_after=5.0)
-    spec = make_spec("job", "app:slow", mode=GlobalJob())
-    needs = attrs.evolve(spec.task.resources, reservations=gpu)
+    spec = make_spec("job", "app:slow", mode=GlobalJob(), **fields)
+    needs = attrs.evolve(spec.task.resources, reservations=GPU)
     job = world.create(attrs.evolve(spec, task=attrs.evolve(spec.task, resources=needs)))
-    web = world.create(make_spec("web"), after=((job, "completed"),))
+    return job, world.create(make_spec("web"), after=((job, "completed"),))
+
+
+def test_a_global_job_is_not_waited_for_on_a_node_that_lacks_its_device() -> None:
+    world = ReconcilerHarness(2)
+    equip(world, "n1", GPU)
+    job, web = gpu_job_and_dependant(world)
     world.run(4)
     assert world.live(web) == []
     world.run(4)
     assert {task.state for task in world.tasks(job)} == {TaskState.COMPLETE, TaskState.PENDING}
     assert len(world.live(web)) == 1
+
+
+def test_a_global_job_has_not_completed_if_it_failed_on_a_node_that_lost_its_device() -> None:
+    world = ReconcilerHarness(2)
+    equip(world, "n1", GPU)
+    equip(world, "n2", GPU)
+    job, web = gpu_job_and_dependant(world, restart=RestartPolicy(RestartCondition.NONE))
+    world.run(1)
+    equip(world, "n2", Resources())
+    world.run(10)
+    assert {task.state for task in world.tasks(job)} == {TaskState.COMPLETE, TaskState.REJECTED}
+    assert world.live(web) == []
 
 
 @pytest.mark.parametrize("change", ["removed", "scaled to nothing"])
@@ -132,6 +154,20 @@ def test_an_ordered_deployment_waits_for_a_task_of_a_jobs_current_run() -> None:
     world.programs["app:slow"] = Program(prepare=5.0, ends_after=1.0)
     job = world.create(make_spec("job", "app:slow", mode=ReplicatedJob(1, 1)))
     after = ((job, "started", world.service(job).spec_version),)
+    web = replace(world.service(world.create(make_spec("web"))), ordered_after=after)
+    world.run(4)
+    assert awaited_services(world.store, web) == [job]
+    world.run(4)
+    assert awaited_services(world.store, web) == []
+
+
+def test_a_task_of_a_jobs_earlier_run_does_not_count_as_running_in_an_ordered_deployment() -> None:
+    world = ReconcilerHarness()
+    world.programs |= {"app:1": Program(ends_after=1.0), "app:slow": SLOW}
+    job = world.create(make_spec("job", mode=ReplicatedJob(1, 1)))
+    world.run(2)
+    world.change(job, image="app:slow")
+    after = ((job, "running", world.service(job).spec_version),)
     web = replace(world.service(world.create(make_spec("web"))), ordered_after=after)
     world.run(4)
     assert awaited_services(world.store, web) == [job]

@@ -221,6 +221,14 @@ def test_uploaded_code_stays_long_enough_to_create_its_service():
     assert swarm.left() == ""
 
 
+def test_unused_code_is_removed_by_the_first_search_at_which_it_is_old_enough():
+    swarm = Swarm(twins=False)
+    swarm.run(-swarm.now % KEEP_S)  # searches happen at multiples of this interval
+    swarm.add(config(PART))
+    swarm.run(KEEP_S)
+    assert swarm.left() == ""
+
+
 def test_an_owned_object_of_an_unregistered_kind_awaits_no_finalizer():
     swarm = Swarm(resource("top"), resource("child", "top", kind="Unregistered"))
     swarm.delete("top")

@@ -72,3 +72,14 @@ def test_tasks_of_a_removed_service_wait_for_their_node() -> None:
     assert len(world.tasks()) == 2
     world.run(2)
     assert world.tasks() == []
+
+
+def test_a_service_can_be_removed_while_an_update_keeps_a_slot_over_its_limit() -> None:
+    world = ReconcilerHarness(history=1)
+    service_id = world.create(make_spec(replicas=1))
+    world.run(2)
+    world.change(service_id, image="app:2")
+    assert len(world.tasks(service_id)) == 2
+    world.remove(service_id)
+    world.run(2)
+    assert world.tasks() == []

@@ -227,3 +227,12 @@ def test_a_host_port_conflicts_with_an_ingress_port_until_its_last_service_is_go
             swarm.turn(check)
         swarm.remove(id)
     swarm.turn(check)
+
+
+def test_an_ended_task_frees_its_address_although_it_stays_in_the_history():
+    swarm = ReconcilerHarness(1, ingress=False)
+    swarm.network("a")
+    web = swarm.create(spec(networks=["net-a"], replicas=2, restart_condition="none"))
+    before = used(swarm)["net-a"]
+    swarm.report(swarm.tasks(web)[0], TaskState.FAILED)
+    assert (len(swarm.tasks(web)), used(swarm)["net-a"]) == (2, before - 1)

@@ -99,6 +99,8 @@ def crash(**fields):
         (web(), [task(), task("pending/shutdown", err="no room")], "running", (1, 0, 1)),
         (web(restart_condition="none"), [task("complete/shutdown")], "completed", (0, 1, 1)),
         (web(restart_condition="none"), [task("complete/remove")], "incomplete", (0, 0, 1)),
+        (web(), [task("complete/shutdown")], "failing", (0, 0, 1)),
+        (everywhere("down"), [task("running/shutdown", 0, "down")], "failing", (0, 0, 1)),
         (web(mode="global"), [task(slot=0), task("ready", 0, "b")], "incomplete", (1, 0, 2)),
         (
             web(mode="global"),

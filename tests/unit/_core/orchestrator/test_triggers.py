@@ -154,6 +154,16 @@ def test_a_global_service_enters_a_node_that_its_unwanted_neighbour_has_left():
     assert len(swarm.tasks(agent)) == 2
 
 
+def test_a_global_service_enters_a_node_on_which_its_unwanted_neighbour_has_completed():
+    swarm = Swarm(mode="replicated-job")
+    agent = swarm.create(
+        service_spec("agent", image="v2", mode="global", constraints=["services!=web"])
+    )
+    assert len(swarm.tasks(agent)) == 1
+    swarm.report(swarm.tasks(swarm.web)[0], TaskState.COMPLETE)
+    assert len(swarm.tasks(agent)) == 2
+
+
 def test_a_limit_on_attempts_trims_the_history_of_every_slot():
     swarm = Swarm(replicas=2, restart_delay=0)
     for _ in range(3):
