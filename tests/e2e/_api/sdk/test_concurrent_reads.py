@@ -121,6 +121,22 @@ async def test_following_a_large_update_takes_few_steps():
     assert await count_steps(100) < 2 * await count_steps(25)
 
 
+async def test_the_outcome_of_a_large_update_is_at_most_five_seconds_late(monkeypatch):
+    async def serve(task):
+        await trio.sleep_forever()
+
+    monkeypatch.setattr("pyswarm._api.sdk.workloads.update_status.PAUSE_PER_SLOT_S", 60.0)
+    async with LocalSwarm(1, 0, images={"work": serve}, virtual_time=True) as swarm:
+        job = await swarm.managers[0].services.create(
+            "job", image="work", mode="replicated-job", replicas=25, max_concurrent=25
+        )
+        began = trio.current_time()
+        async for step in job.update_progress():
+            if not step.is_last:
+                await job.cancel()
+        assert trio.current_time() - began == pytest.approx(5, abs=0.1)
+
+
 async def test_the_end_of_a_job_is_reported_promptly_however_many_slots_have_not_begun():
     async def serve(task):
         await trio.sleep_forever()
