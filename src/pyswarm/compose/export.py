@@ -47,6 +47,7 @@ from pyswarm.model.specs import (
     UpdateConfig,
     VolumeOptions,
     concurrency,
+    with_limit,
 )
 from pyswarm.model.states import EndpointMode, MountType
 
@@ -343,7 +344,7 @@ class _Export:
 
 def comparable_spec(spec: ServiceSpec, key: str = "") -> ServiceSpec:
     """Return ``spec`` without what may differ between equivalent specs: ids, digests, credentials,
-    the labels of a stack, the alias ``key``, and the order of unordered values."""
+    the labels of a stack, the alias ``key``, the order of values, and the form of a job's limit."""
     task, container = spec.task, spec.task.container
     assert container is not None
     container = attrs.evolve(
@@ -379,6 +380,7 @@ def comparable_spec(spec: ServiceSpec, key: str = "") -> ServiceSpec:
         spec,
         name="",
         task=task,
+        mode=with_limit(spec.mode) if isinstance(spec.mode, ReplicatedJob) else spec.mode,
         labels=_without(spec.labels, NAMESPACE, IMAGE, OWN_PLATFORMS_LABEL),
         endpoint=attrs.evolve(endpoint, ports=ports),
     )

@@ -10,7 +10,7 @@ import pytest
 from pyswarm.cli.output import yaml_of
 from pyswarm.compose import Stack, export_stack, load_stack
 from pyswarm.compose.export import comparable_spec
-from pyswarm.model import Config, Network, Service
+from pyswarm.model import Config, Network, ReplicatedJob, Service
 from pyswarm.model.rules.differences import differences
 from support.stack_cases import CASES, WRONG, load
 
@@ -63,3 +63,13 @@ def test_a_share_of_a_generic_resource_is_read_and_exported_as_a_label() -> None
     deploy = export_stack("shop", **deployed(stack)).data["services"]["web"]["deploy"]
     assert deploy["labels"] == {"pyswarm.scheduling.share.gpu": "0.25"}
     assert "resources" not in deploy
+
+
+@pytest.mark.parametrize(("limit", "is_lost"), [(None, False), (3, False), (2, True)])
+def test_a_job_differs_only_if_its_limit_holds_replicas_back(limit, is_lost) -> None:
+    text = b"services: {job: {image: job, deploy: {mode: replicated-job, replicas: 3}}}"
+    objects = deployed(load_stack("shop", ["s.yml"], env={}, read=lambda _: text, dialect="stack"))
+    (job,) = objects["services"]
+    spec = attrs.evolve(job.spec, mode=ReplicatedJob(limit, 3))
+    objects["services"] = [attrs.evolve(job, spec=spec)]
+    assert bool(export_stack("shop", **objects).by_hand) is is_lost
