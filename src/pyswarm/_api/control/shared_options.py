@@ -215,8 +215,12 @@ def _describe(value: object, depth: int = 0) -> object:
         return [module, value.__qualname__, describe(captured)]
     if isinstance(value, Recreatable):
         return describe((type(value), value._constructor_arguments()))
-    arguments = {}
+    arguments, fields = {}, getattr(type(value), "__dataclass_fields__", {})
     with suppress(TypeError, ValueError):  # a class in C may have no signature
         for name in inspect.signature(type(value)).parameters:
-            arguments[name] = getattr(value, name, getattr(value, f"_{name}", None))
+            factory = getattr(fields.get(name), "default_factory", None)
+            if getattr(factory, "__module__", None) in ("time", "uuid"):
+                continue  # a time or an id, which differs in each process
+            with suppress(Exception):  # a property may fail before the plug-in is in use
+                arguments[name] = getattr(value, name if hasattr(value, name) else f"_{name}", None)
     return describe((type(value), arguments))

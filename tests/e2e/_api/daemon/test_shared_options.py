@@ -8,8 +8,10 @@ import subprocess
 import sys
 import time
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 from functools import partial
 from urllib.request import urlopen
+from uuid import UUID, uuid4
 
 import pytest
 import trio
@@ -26,6 +28,22 @@ class Quota:
 
     def __call__(self, spec):
         self.seen.append(spec)
+
+
+class Audit:
+    def __init__(self, client=None, limit=0):
+        self.limit = limit
+
+    @property
+    def client(self):
+        raise RuntimeError("not connected yet")
+
+
+@dataclass
+class RateLimit:
+    limits: list = field(default_factory=list)
+    window_start: int = field(default_factory=time.monotonic_ns)
+    id: UUID = field(default_factory=uuid4)
 
 
 def capped(limit):
@@ -76,6 +94,8 @@ async def test_only_the_nodes_user_can_open_its_sockets(tmp_path, own_process):
     "option",
     [
         lambda n: [Quota(n)],
+        lambda n: [Audit(limit=n)],
+        lambda n: [RateLimit([n])],
         lambda n: [capped(n)],
         lambda n: [partial(capped, n)],
         lambda n: [Quota(n).__call__],
