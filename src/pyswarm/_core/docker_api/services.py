@@ -241,6 +241,7 @@ def update(request: HttpRequest, reference: str) -> Conversation:
     def query(reader: Reader, live: LiveState) -> tuple[ServiceSpec, Service]:
         spec = _convert_spec(body, _network_targets(body), reader, live)
         current = find(reader, "service", reference)
+        spec = _with_paused_image(spec, current)
         return _with_job_limit(spec, current.spec, reader.swarm.format), current
 
     spec, current = yield Read(query)
@@ -267,6 +268,15 @@ def _resumes(request: HttpRequest, spec: ServiceSpec, current: Service) -> bool:
         return False
     is_failed = status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
     return is_failed and bool(request.param("registryAuthFrom")) and spec == current.spec
+
+
+def _with_paused_image(spec: ServiceSpec, current: Service) -> ServiceSpec:
+    """Undo the default tag that Docker's client adds even when it scales. A paused update would
+    otherwise start over, and make its failed spec the one to roll back to."""
+    old, new, status = current.spec.task.container, spec.task.container, current.update_status
+    is_paused = status and status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
+    is_retagged = old and new and new.image == f"{old.image}:latest"
+    return with_container(spec, image=old.image) if old and is_paused and is_retagged else spec
 
 
 def _with_job_limit(spec: ServiceSpec, current: ServiceSpec, format: int) -> ServiceSpec:

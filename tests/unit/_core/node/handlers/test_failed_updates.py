@@ -21,13 +21,15 @@ def paused(harness, state=UpdateState.PAUSED, **changes):
 
 
 @pytest.mark.parametrize("state", [UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED])
-def test_the_docker_cli_resumes_only_by_an_update_without_options(state):
+@pytest.mark.parametrize("image", ["broken", "broken:latest"])  # the CLI adds the default tag
+def test_the_docker_cli_resumes_only_by_an_update_without_options(state, image):
     api = InMemoryApi()
     service_id = paused(api.desk, state).id
 
     def send(replicas, query=""):
         shown = api.get("/services/web")
         spec = shown["Spec"] | {"Mode": {"Replicated": {"Replicas": replicas}}}
+        spec["TaskTemplate"]["ContainerSpec"]["Image"] = image
         api.post(f"/services/web/update?version={shown['Version']['Index']}{query}", spec)
         return api.desk.store.service(service_id)
 
