@@ -1,10 +1,11 @@
 """A value counts by its expanded size, and is refused without being expanded."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
+import attrs
 import pytest
-from pydantic import BaseModel
+from pydantic import BaseModel, PrivateAttr
 
 from pyswarm import InvalidArgument
 from pyswarm.model.custom_objects.object_codec import encode_status
@@ -61,3 +62,32 @@ async def test_every_write_refuses_parts_that_expand_beyond_the_limit(cls, kind)
 def test_the_values_of_a_function_count_by_their_expanded_size_too():
     with pytest.raises(ConversionError, match="repeated parts"):
         to_data(["x" * 100_000] * 1000, Any)
+
+
+TABLE = {"words": "x" * 600_000}
+
+
+@dataclass
+class Rule:
+    table: Any = field(init=False, default_factory=lambda: TABLE)
+
+
+@attrs.define
+class AttrsRule:
+    table: Any = attrs.field(init=False, default=TABLE)
+
+
+class ModelRule(BaseModel):
+    _table: Any = PrivateAttr(default_factory=lambda: TABLE)
+
+
+@pytest.mark.parametrize("rule", [Rule, AttrsRule, ModelRule])
+async def test_a_shared_part_that_is_not_stored_does_not_count(rule):
+    @dataclass
+    class Policy:
+        rules: list[rule]
+
+    policy = Policy([rule() for _ in range(4)])
+    async with one_node() as cluster:
+        await cluster.objects(Policy).create("a", policy)
+        assert (await cluster.objects(Policy).get("a")).spec == policy
