@@ -324,12 +324,16 @@ def test_undoing_a_paused_update_leaves_the_tasks_that_it_has_not_reached(
     swarm: Cluster, dockerd: EngineProcess
 ) -> None:
     container = {"Image": IMAGE, "Command": SHOW["command"], "StopSignal": "SIGKILL"}
-    body = {"TaskTemplate": {"ContainerSpec": container}, "Mode": {"Replicated": {"Replicas": 2}}}
+    restart = {"Condition": "any", "Delay": 3600 * 10**9, "MaxAttempts": 0}
+    task = {"ContainerSpec": container, "RestartPolicy": restart}
+    body = {"TaskTemplate": task, "Mode": {"Replicated": {"Replicas": 2}}}
     dockerd.ask("POST", "/services/create", None, {"Name": "old", **body})
     old = swarm.services.get("old")
     old.wait_converged(timeout=PATIENCE_S)
     old.update(command=["missing"], update_parallelism=1, update_delay=2, update_monitor=1)
     until(lambda: "paused" in str(dockerd.ask("GET", "/services/old")))
+    # Docker can blame the next update for a replacement whose preparation that update interrupts.
+    until(lambda: any(str(task.state) == "ready" for task in old.tasks()))
     (spared,) = old.running()
     old.update(command=SHOW["command"], update_delay=0)
     assert spared.id in [task.id for task in old.wait_converged(timeout=PATIENCE_S).tasks]
