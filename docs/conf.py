@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import gc
 import inspect
 import re
@@ -10,7 +9,7 @@ import sys
 from importlib import import_module
 from itertools import product
 from pathlib import Path
-from types import UnionType
+from types import UnionType, get_original_bases
 from typing import Any, get_args, get_type_hints, is_typeddict
 
 from sphinx.pycode import ModuleAnalyzer
@@ -219,10 +218,8 @@ def borrow_docstrings(app: Any) -> None:
 
 
 def typeddict_bases(cls: type) -> list[type]:
-    """Return all bases of a ``TypedDict``. Before Python 3.12, only its source records them."""
-    (definition,) = ast.parse(inspect.getsource(cls)).body
-    names = vars(sys.modules[cls.__module__])
-    bases = [one for base in definition.bases if is_typeddict(one := names.get(ast.unparse(base)))]
+    """Return all bases of a ``TypedDict``."""
+    bases = [base for base in get_original_bases(cls) if is_typeddict(base)]
     return [*bases, *(one for base in bases for one in typeddict_bases(base))]
 
 

@@ -55,7 +55,7 @@ class PyswarmCache(BaseCache):
             return connection(os.getpid(), self.location, self.secret).with_timeout("10s")
 
     @property
-    def entries(self) -> "Objects[CacheEntry]":
+    def entries(self) -> Objects[CacheEntry]:
         return self.cluster.objects(CacheEntry)
 
     def _name(self, key: Any, version: int | None) -> str:

@@ -44,7 +44,7 @@ def call(method: Any, *args: object, raises: bool = False, **options: object) ->
     which tells Patroni that it has not lost a race, so that it can use its failsafe mode."""
     try:
         return True if (result := method(*args, **options)) is None else result
-    except (AlreadyExists, NotFound, OutOfSequence):
+    except AlreadyExists, NotFound, OutOfSequence:
         return False
     except SwarmError as error:
         if raises:

@@ -28,7 +28,7 @@ jobs:
     timeout-minutes: ${{ matrix.steps == 'release' && 180 || 60 }}
     # .ci/run installs Debian packages, and the tests create namespaces and start container engines.
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5
@@ -42,6 +42,9 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2 # for the programs that Debian lacks
         with:
           init-shell: none
+      - uses: actions/setup-node@v6 # for Azurite and the clients of HTTP/2
+        with:
+          node-version: "26"
       - run: .ci/run ${{ matrix.steps }}
 
   systems:
@@ -62,7 +65,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - run: python -m pip install -e '.[test]' -c constraints.txt
       - if: runner.os == 'Windows'
         run: python -m pytest @.ci/windows-tests.txt

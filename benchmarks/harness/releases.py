@@ -30,7 +30,6 @@ def source_of(version: str) -> Iterator[Path]:
         raise SystemExit(f"{version} is neither a checkout nor a commit here (a shallow clone?)")
     with tempfile.TemporaryDirectory(prefix="pyswarm-other-") as directory:
         with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from 3.11.4 on
             archive.extractall(directory)
         yield Path(directory) / "src"
 

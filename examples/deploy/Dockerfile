@@ -1,5 +1,5 @@
 # From the root of the repository: docker build -f examples/deploy/Dockerfile -t replicated-app .
-FROM python:3.13-slim
+FROM python:3.15-slim
 COPY pyproject.toml README.md LICENSE /src/
 COPY src /src/src
 RUN pip install --no-cache-dir "/src[cli,backup,metrics]" fastapi uvicorn \

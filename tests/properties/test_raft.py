@@ -290,7 +290,7 @@ values = st.recursive(
 def test_well_formed_but_invalid_messages_are_rejected(code: int, fields: list[object]) -> None:
     try:
         data = msgpack.packb([1, code, *fields])
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return
     try:
         message = decode(data)

@@ -119,7 +119,7 @@ class Nested:
     text_or_number: int | str = "1"
     number_or_class: float | Disk = 1.5
     class_or_number: float | Disk = Disk(4)
-    child: "Nested | None" = None
+    child: "Nested | None" = None  # noqa: UP037 (older releases read it too)
 
 
 SPECS = (Scalars(), Collections(), Nested(child=Nested()))

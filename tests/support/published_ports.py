@@ -27,7 +27,7 @@ async def ask_until(host: str, port: int, answer: Any = None) -> bytes:
         nonlocal found
         try:
             found = await ask(host, port)
-        except (OSError, trio.BrokenResourceError):
+        except OSError, trio.BrokenResourceError:
             return False
         return bool(found) and answer in (None, found)
 

@@ -26,8 +26,7 @@ SAME = SAME.format(*sys.version_info[:2])
 
 def python() -> str:
     """Return an interpreter that an unprivileged user can run with the same packages."""
-    places = (shutil.which("python3", path=place) for place in ("/usr/local/bin", "/usr/bin"))
-    for path in filter(None, (sys.executable, *places)):
+    for path in sys.executable, os.path.realpath(sys.executable):
         try:
             if not as_nobody(path, "-c", SAME).returncode:
                 return path

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import shutil
+import os
 import subprocess
 import sys
 
@@ -60,10 +60,7 @@ async def lines(container: ContainerSpec, *files: TaskFile) -> list[str]:
     return found
 
 
-PYTHONS = (
-    sys.executable,
-    *(shutil.which("python3", path=place) or "" for place in ("/usr/local/bin", "/usr/bin")),
-)
+PYTHONS = (sys.executable, os.path.realpath(sys.executable))  # a link may lead through /root
 
 
 def may_run(python: str) -> bool:

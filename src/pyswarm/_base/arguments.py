@@ -57,7 +57,7 @@ def check_function(name: str, function: object, *parameters: str, may_yield: boo
         return  # a decorator may supply arguments, and still show the inner function's signature
     try:
         signature = read_signature(function)
-    except (TypeError, ValueError):  # some built-in functions have no signature
+    except TypeError, ValueError:  # some built-in functions have no signature
         return
     try:
         signature.bind(*parameters)

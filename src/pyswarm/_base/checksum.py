@@ -35,7 +35,7 @@ def is_checksum_slow() -> bool:
 def _native_digest(data: bytes, size: int) -> bytes | None:
     try:
         return hashlib.blake2b(data, digest_size=size, usedforsecurity=False).digest()
-    except (AttributeError, TypeError, ValueError):
+    except AttributeError, TypeError, ValueError:
         return None
 
 

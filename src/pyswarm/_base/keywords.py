@@ -1,8 +1,7 @@
 """Rejects misspelt keyword arguments, and suggests the keyword that was probably meant.
 
-Python's own error has no suggestion before 3.13, and ``**options: Unpack[…]`` is not checked at run
-time at all. The accepted keywords are read from the function's signature, so they are not listed a
-second time.
+Python does not check ``**options: Unpack[…]`` at run time. The accepted keywords are read from the
+function's signature, so they are not listed a second time.
 """
 
 from __future__ import annotations

@@ -80,7 +80,7 @@ NEEDS: dict[str, dict[str, str]] = {
     },
     VIRTUAL_LOOP: {
         "asyncio": "BaseEventLoop._ready BaseEventLoop._stopping BaseEventLoop._run_once "
-        "BaseEventLoop._write_to_self Handle._callback Handle._context Handle._run"
+        "BaseEventLoop._write_to_self Handle._callback Handle._run"
     },
     ANYIO_THREADS: {_ANYIO: "WorkerThread.loop WorkerThread.idle_workers WorkerThread.stopping"},
     ANYIO_POOL: {_ANYIO: "WorkerThreadPool.submit"},
@@ -93,7 +93,7 @@ NEEDS: dict[str, dict[str, str]] = {
     ASYNCIO_CRASHES: {"asyncio": "Task._fut_waiter"},
     AWAITED_WORK: {
         "asyncio": "Task._fut_waiter Future._callbacks TaskGroup:_tasks TaskGroup:_parent_task "
-        "shield:_outer_done_callback shield:inner wait_for:fut",
+        "shield:_outer_done_callback shield:inner",
         "asyncio.futures": "_chain_future:_call_check_cancel _chain_future:source",
         "asyncio.tasks": "_GatheringFuture:_children _wait:fs",
     },
@@ -141,7 +141,7 @@ def _exists(module: str, name: str, instance: object) -> bool:
     first, _, attribute = path.partition(".")
     try:
         owner = getattr(import_module(module), first)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return False
     if used:
         function = inspect.getattr_static(owner, "__init__") if inspect.isclass(owner) else owner
@@ -390,7 +390,6 @@ _current_task_patch = _SchedulerPatch(current_task=_current_task_with_hook)
 awaited_future: Callable[[asyncio.Task[Any]], asyncio.Future[Any] | None]
 awaited_future = attrgetter("_fut_waiter")
 callback_of: Callable[[asyncio.Handle], object] = attrgetter("_callback")
-context_of: Callable[[asyncio.Handle], Context] = attrgetter("_context")  # public from Python 3.12
 run_handle: Callable[[asyncio.Handle], None] = methodcaller("_run")
 
 
@@ -486,27 +485,23 @@ def position_of(task: asyncio.Task[Any]) -> object:
 
 def awaited_in_frames(
     task: asyncio.Task[Any],
-) -> tuple[asyncio.Future[Any] | None, list[asyncio.Task[Any]], list[asyncio.Future[Any]]]:
-    """Return what only the frames of a task show: the argument of Python 3.11's ``wait_for``, the
-    tasks of its task groups, and the arguments of ``asyncio.wait``."""
-    argument = None
+) -> tuple[list[asyncio.Task[Any]], list[asyncio.Future[Any]]]:
+    """Return what only the frames of a task show: the tasks of its task groups, and the arguments
+    of ``asyncio.wait``."""
     children: list[asyncio.Task[Any]] = []
     watched: list[asyncio.Future[Any]] = []
     for frame in _frames_of(task):
-        argument, code = None, frame.f_code
+        code = frame.f_code
         if frame.f_globals is vars(asyncio.tasks):
             if code.co_name == "_wait":
                 watched += frame.f_locals["fs"]
-            elif sys.version_info < (3, 12) and code.co_name == "wait_for":
-                # Without a timeout, it is a plain `await`.
-                argument = frame.f_locals["fut"] if frame.f_locals["timeout"] else None
         elif not _GROUP_NAMES.isdisjoint(code.co_names):
             for value in frame.f_locals.values():
                 if issubclass(type(value), asyncio.TaskGroup):
                     children += value._tasks if value._parent_task is task else ()
                 elif uses_anyio() and type(value) is sys.modules[_ANYIO].TaskGroup:
                     children += value._tasks if value.cancel_scope._host_task is task else ()
-    return argument, children, watched
+    return children, watched
 
 
 def uses_anyio() -> bool:

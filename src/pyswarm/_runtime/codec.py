@@ -36,7 +36,7 @@ def decode_message(data: bytes) -> tuple[Identity | None, str, object]:
         if claimed_identity is not None:
             node_id, role, swarm_id = (wire.check_plain(part, str) for part in claimed_identity)
             sender = Identity(node_id, Role[role], swarm_id)
-    except (ValueError, TypeError, KeyError, msgpack.UnpackException):
+    except ValueError, TypeError, KeyError, msgpack.UnpackException:
         raise InvalidArgument("the data is not a message from encode_message()") from None
     _, message = wire.decode(wire.check_plain(content, bytes))
     return sender, wire.check_plain(addr, str), message

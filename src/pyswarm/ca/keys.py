@@ -112,7 +112,7 @@ def parse_errors(what: str, pem: bytes | None = None, label: str = "") -> Iterat
     """
     try:
         yield
-    except (SwarmError, AssertionError):
+    except SwarmError, AssertionError:
         raise
     except Exception:
         cause = f": {explain_bad_pem(pem, label)}" if isinstance(pem, bytes) else ""
@@ -194,7 +194,7 @@ def unlock_key(locked_pem: bytes, passphrase: bytes) -> bytes:
         raise InvalidCertificate("the private key is not encrypted")
     try:
         key = serialization.load_pem_private_key(locked_pem, passphrase)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         raise Unauthenticated("the private key cannot be decrypted with this key") from None
     check_public_key(key.public_key())
     assert isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey)

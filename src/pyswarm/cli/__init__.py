@@ -14,7 +14,7 @@ import sys
 from importlib.util import find_spec
 
 # The optional modules that commands import, and their requirements in the extra `cli`.
-PACKAGES = {"click": "click>=8.2", "rich": "rich>=13", "yaml": "pyyaml>=6"}
+PACKAGES = {"click": "click>=8.5", "rich": "rich>=15.0", "yaml": "pyyaml>=6.0.5"}
 EXIT_USAGE = 2
 EXIT_TERMINATED = 128 + signal.SIGTERM  # a shell's status for a process that the signal ended
 PAUSE_OBJECTS = 300_000  # more than any command imports

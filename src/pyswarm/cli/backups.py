@@ -54,7 +54,7 @@ def _unlock_key(text: str | None) -> UnlockKey | None:
 def _time(ctx: click.Context, param: click.Parameter, text: str | None) -> datetime | None:
     try:
         return None if text is None else datetime.fromisoformat(text.strip()).astimezone()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise click.BadParameter(f"{text!r}: expected a time like 2027-01-05T09:30:00Z") from None
 
 

@@ -22,7 +22,7 @@ def names_of(collection: str) -> Completer:
             with connected(ctx.meta.get(ADDRESS, "")) as cluster:
                 # A stale read does not make the shell wait for a leader.
                 names = [handle.name for handle in getattr(cluster, collection).list(stale=True)]
-        except (SwarmError, OSError):
+        except SwarmError, OSError:
             return []
         return sorted(
             {name for name in names if name.startswith(prefix) and printable(name) == name}

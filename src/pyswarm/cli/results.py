@@ -27,7 +27,7 @@ def result_row(index: int, result: object) -> dict[str, object]:
     try:
         data = split_tags(to_data(result, Any, "json"))[0]
         json.dumps(data, allow_nan=False)
-    except (ConversionError, ValueError):
+    except ConversionError, ValueError:
         return {"index": index, "result": repr(result), "encoding": "python"}
     return {"index": index, "result": data}
 

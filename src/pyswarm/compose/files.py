@@ -173,7 +173,7 @@ class ProjectFiles:
         def dotenv() -> dict[str, str]:
             try:
                 data = read(path)
-            except (OSError, LookupError):  # ``read`` may be the ``__getitem__`` of a dict
+            except OSError, LookupError:  # ``read`` may be the ``__getitem__`` of a dict
                 return {}
             return parse_dotenv(data, path, env, "compose")
 

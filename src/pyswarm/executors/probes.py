@@ -81,7 +81,7 @@ class NetworkProbes:
         try:
             async with await _connect(*address, self._open_in_router) as stream:
                 reason = await _get(stream, address[1], *path) if form == "HTTP" else ""
-        except (OSError, trio.BrokenResourceError):
+        except OSError, trio.BrokenResourceError:
             return await self._explain(task_id, port, f"the connection to port {port} failed")
         if not reason:
             self._addresses[task_id] = address

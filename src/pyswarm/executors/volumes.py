@@ -170,7 +170,7 @@ class Volumes:
             metadata: dict[str, Any] = json.loads(
                 (self._root / name / METADATA).read_text(encoding="utf-8")
             )
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return {}
         if metadata.get("format") != FORMAT:
             raise FailedPrecondition(

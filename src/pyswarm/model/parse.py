@@ -69,7 +69,7 @@ def parse_cpus(amount: float | str) -> int:
     """Convert a number of CPUs (``0.5``, ``"1.5"``) to nano-CPUs."""
     try:
         cpus = float(amount)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         cpus = float("nan")
     if not isfinite(cpus) or isinstance(amount, bool):
         raise InvalidArgument(

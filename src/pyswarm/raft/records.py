@@ -88,8 +88,7 @@ class RecordType(IntEnum):
 
 
 ENTRIES = RecordType.ENTRIES
-"""A module-level alias for the write path: in Python 3.11 the lookup in the enum class takes ten
-times as long."""
+"""A module-level alias for the write path: the lookup in the enum class is slower."""
 
 
 class FileKind(bytes):

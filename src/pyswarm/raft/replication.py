@@ -161,7 +161,7 @@ def send_chunks(s: State, p: Progress) -> None:
     while sender.next < end:
         try:
             data, running = sender.chunk(sender.next)
-        except (DamagedRecords, ReadFailed):
+        except DamagedRecords, ReadFailed:
             # The driver learns of this from its `StoredChunks`, and takes a new snapshot.
             p.probe()
             p.paused = True

@@ -36,7 +36,7 @@ class Role(Enum):
 
 
 FOLLOWER, LEADER = Role.FOLLOWER, Role.LEADER
-"""Globals for hot paths: in Python 3.11 the lookup of ``Role.LEADER`` takes ten times as long."""
+"""Globals for hot paths: the lookup of ``Role.LEADER`` is slower."""
 
 NEXT_ROLES: dict[Role, tuple[Role, ...]] = {
     Role.FOLLOWER: (Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE),

@@ -160,7 +160,7 @@ class Peers:
         try:
             unpacker.read_array_header()
             return self._handshakes.met.get(unpacker.unpack())
-        except (ValueError, TypeError, msgpack.UnpackException):
+        except ValueError, TypeError, msgpack.UnpackException:
             return None
 
     def _take_handshake(self, address: str, handshake: Handshake) -> None:

@@ -12,19 +12,14 @@ import errno
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Protocol, TypeAlias, TypeVar, runtime_checkable
+from typing import Protocol, TypeAlias, TypeVar, runtime_checkable
 
 from pyswarm._io.failures.outcomes import with_unknown_outcome
 from pyswarm.errors import InvalidArgument, MachineFailed, Unavailable, exception_text
 from pyswarm.raft import split_chunks
 from pyswarm.raft.snapshot import SlicePacker, unpack_slices
 
-if TYPE_CHECKING:  # type variables have defaults only since Python 3.13
-    import typing_extensions
-
-    R_co = typing_extensions.TypeVar("R_co", covariant=True, default=object)
-else:
-    R_co = TypeVar("R_co", covariant=True)
+R_co = TypeVar("R_co", covariant=True, default=object)
 
 SLICED = b"pyswarm: slices, format 1"
 """The first chunk of a sliced snapshot. An unsliced snapshot has the same first chunk only if its

@@ -358,7 +358,7 @@ class TcpTransport:
             try:
                 if data := channel.receive_now():
                     take(data)
-            except (OSError, InvalidArgument):
+            except OSError, InvalidArgument:
                 channel.give_up()
 
     async def _listen(self, channel: Channel, take: Callable[[bytes], None]) -> None:

@@ -77,7 +77,7 @@ def _call_later(delay_s: float, function: Callable[[int], object], argument: int
     started.acquire()
     with suppress(RuntimeError):  # the task's limits allow no further thread
         _timer_threads.add(_thread.start_new_thread(run, ()))
-        started.acquire()  # a thread that starts during the exit can crash Python 3.11
+        started.acquire()  # the thread must start before the interpreter exits
 
 
 def _has_threads() -> bool:

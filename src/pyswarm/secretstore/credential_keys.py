@@ -33,7 +33,7 @@ class CredentialKeys:
         """Return whether the other side has signed ``message``."""
         try:
             Ed25519PublicKey.from_public_bytes(self.data[KEY_BYTES:]).verify(signature, message)
-        except (InvalidSignature, ValueError):
+        except InvalidSignature, ValueError:
             return False
         return True
 

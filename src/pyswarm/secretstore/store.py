@@ -282,7 +282,7 @@ class SecretStore:
                 store._keep_grant(grantee, SecretReference(*fields))
         except SwarmError:
             raise
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             raise InvalidArgument("the data is not a dump of a SecretStore") from None
         return store
 

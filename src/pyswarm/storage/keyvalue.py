@@ -128,7 +128,7 @@ class _EncryptedStorage:
             if format > MARKED_FORMAT and format != SPLIT_FORMAT:
                 raise NewerFormat(f"the storage has format {format}, of a newer pyswarm")
             self.version, is_wrapped, data_key = fields
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise _damaged(KEY) from None
         if is_wrapped:
             if unlock_key is None:

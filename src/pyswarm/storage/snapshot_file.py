@@ -43,7 +43,7 @@ logger: logging.Logger = logging.getLogger("pyswarm.storage")
 BACKLOG_BYTES_MAX = 4 * 1024 * 1024
 """A member pauses the encoding of its snapshot while this much waits for the disk."""
 
-RunInSlices = Callable[[Generator[object, None, None], Done], None]
+RunInSlices = Callable[[Generator[object], Done], None]
 
 
 class SnapshotFile(StoredChunks):
@@ -96,7 +96,7 @@ class SnapshotFile(StoredChunks):
         self.close()
         return attrs.evolve(head, chunks=tuple(self))
 
-    def _scan(self) -> Generator[Record, None, None]:
+    def _scan(self) -> Generator[Record]:
         assert self._fd is not None
         offset, end = HEADER_BYTES, os.fstat(self._fd).st_size
         while offset < end:
@@ -175,14 +175,14 @@ class SnapshotFile(StoredChunks):
     def _has_full_slice(self) -> bool:
         return self._temporary is not None and self.size - self._synced_bytes >= self._slice_bytes
 
-    def write_full_slices(self) -> Generator[object, None, None]:
+    def write_full_slices(self) -> Generator[object]:
         """Write and sync one slice for each ``next``. Raises ``DiskFull`` and ``WriteFailed``."""
         while self._has_full_slice():
             with self._write_errors():
                 self._write_slice()
             yield None
 
-    def finish(self) -> Generator[object, None, None]:
+    def finish(self) -> Generator[object]:
         """Write the rest, and give the file its name. Raises ``DiskFull`` and ``WriteFailed``."""
         yield from self.write_full_slices()
         with self._write_errors():
@@ -212,7 +212,7 @@ class SnapshotFile(StoredChunks):
         self._run = None
         try:
             written = {number: self._read(number) for number in range(len(self._offsets) - 1)}
-        except (DamagedRecords, ReadFailed):
+        except DamagedRecords, ReadFailed:
             return  # `read_error` reports it
         with self._reading:
             self._waiting.update(written)

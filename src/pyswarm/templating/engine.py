@@ -97,7 +97,7 @@ def _compile(text: str, extra: tuple[str, ...] = ()) -> Program:
         tree = Parser(text, NAME, (*BUILTINS, *LAZY, *extra)).parse()
         translator = Translator(Lexer(text, NAME))
         template = _environment().from_string(translator.template(tree))
-    except (RecursionError, SyntaxError, MemoryError):  # Python's own limits for nested code
+    except RecursionError, SyntaxError, MemoryError:  # Python's own limits for nested code
         raise TemplateError(f"template: {NAME}: nested too deeply") from None
     return Program(text, template, translator.sites)
 

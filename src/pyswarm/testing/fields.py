@@ -140,7 +140,7 @@ async def treats_fields_as_declared(bench: Bench) -> None:
         await _check_task(
             bench, "everything", _task(bench, _combined_arguments(accepted)), "honoured"
         )
-    except (AssertionError, TaskFailed):
+    except AssertionError, TaskFailed:
         accepted = []
     for name in names:
         if name not in accepted:

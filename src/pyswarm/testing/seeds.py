@@ -210,7 +210,7 @@ def creating_swarms(item: pytest.Item) -> Iterator[None]:
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
     """Give the seed to the test's swarms, and fail a test that never met a fault."""
     is_marked = _seed_of(item) is not None
     if not is_marked and isinstance(item, pytest.Function) and item.get_closest_marker(MARKER):

@@ -194,7 +194,7 @@ class RetryAfterAnUnknownOutcome(Application):
                 async with asyncio.timeout(2):
                     await cluster.objects(Number).apply(name, Number(payment))
                 break
-            except (SwarmError, TimeoutError):
+            except SwarmError, TimeoutError:
                 await asyncio.sleep(1)
         self.steps += 1
 

@@ -34,7 +34,7 @@ def keyword(text):
     name, _, value = text.partition("=")
     try:
         return name, ast.literal_eval(value)
-    except (ValueError, SyntaxError):
+    except ValueError, SyntaxError:
         raise argparse.ArgumentTypeError(f"expected NAME=PYTHON_LITERAL, not {text!r}") from None
 
 

@@ -180,7 +180,7 @@ async def talk(
                 found += [one for one in heard if not isinstance(one, Hello)]
                 if answers and len(found) >= answers:
                     break
-    except (trio.BrokenResourceError, ssl.SSLError):
+    except trio.BrokenResourceError, ssl.SSLError:
         pass
     finally:
         await trio.aclose_forcefully(stream)

@@ -47,7 +47,6 @@ def test_the_backend_passes_djangos_cache_tests(tmp_path):
         f"{name}/tests/{part}" for part in ("cache/", "runtests.py", "test_sqlite.py", "urls.py")
     )
     with tarfile.open(source) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # from 3.11.4 on
         archive.extractall(tmp_path, (one for one in archive if one.name.startswith(needed)))
     tests = tmp_path / name / "tests"
     (tests / "gis_tests").mkdir()  # the runner looks into it

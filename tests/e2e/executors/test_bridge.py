@@ -139,7 +139,7 @@ class SlowExecutor:
 
     async def logs(
         self, task_id: str, /, *, since: float = 0, follow: bool = False, tail: int | None = None
-    ) -> AsyncGenerator[LogLine, None]:
+    ) -> AsyncGenerator[LogLine]:
         yield LogLine("stdout", math.inf, b"")
 
     async def stats(self, task_id: str, /) -> Usage:

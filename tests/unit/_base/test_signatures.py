@@ -1,18 +1,13 @@
 """Deferred annotations may name something that is imported only for type checkers."""
 
-import sys
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NotRequired, TypedDict
-
-import pytest
 
 import pyswarm
 from pyswarm.testing import LocalSwarm
 
 if TYPE_CHECKING:
     from decimal import Decimal as Hidden
-
-pytestmark = pytest.mark.skipif(sys.version_info < (3, 14), reason="needs deferred annotations")
 
 
 async def test_a_kind_with_deferred_annotations_is_stored():

@@ -283,7 +283,6 @@ def test_a_script_whose_loop_was_stopped_is_not_resumed(monkeypatch: pytest.Monk
 
 
 def test_forced_cancellations_end_a_loop_around_wait_for_that_rarely_waits():
-    """Python 3.11 drops every cancellation that arrives while a batch lasts."""
     batch, cancellers, done = 500, [], []
 
     async def fetch():

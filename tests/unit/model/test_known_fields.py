@@ -27,7 +27,7 @@ class Tape:
 
 @dataclass
 class Tree:
-    children: list["Tree"]
+    children: list["Tree"]  # noqa: UP037 (quoted on purpose)
 
 
 class Renamed(pydantic.BaseModel):

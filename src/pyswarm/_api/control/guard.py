@@ -247,7 +247,7 @@ class Guard:
             permission.check(*context)
             call = partial(method, *bound.args[1:], **bound.kwargs)
             return call, permission.cost(*context), permission.search_cost(*context)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise InvalidArgument(f"the arguments of {method.__name__} are malformed") from None
 
 
@@ -406,7 +406,7 @@ def _operation_and_number(data: bytes) -> tuple[object, object]:
     try:
         unpacker.read_array_header()
         return unpacker.unpack(), unpacker.unpack()
-    except (ValueError, msgpack.UnpackException):
+    except ValueError, msgpack.UnpackException:
         raise BadFrame("a frame has too many values") from None
 
 

@@ -68,7 +68,7 @@ class _Record:
     def read(cls, directory: Path) -> _Record:
         try:
             return cls(**json.loads((directory / FILE).read_bytes()))
-        except (FileNotFoundError, ValueError):  # a crash may have left half a file
+        except FileNotFoundError, ValueError:  # a crash may have left half a file
             return cls()
 
 

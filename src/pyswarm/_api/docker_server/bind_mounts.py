@@ -48,5 +48,5 @@ def _may_have_submounts(source: str) -> bool:
     try:
         directory = Path(os.path.realpath(source))
         return any(directory in Path(point).parents for point, _ in mount_points())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return True

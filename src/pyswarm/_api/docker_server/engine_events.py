@@ -21,7 +21,7 @@ SEEN_EVENTS_MAX = 1000
 
 async def engine_events(
     client: EngineClient, query: Mapping[str, str]
-) -> AsyncGenerator[Mapping[str, Any], None]:
+) -> AsyncGenerator[Mapping[str, Any]]:
     """Yield the events for the query parameters of ``GET /events``, up to the time ``until``.
 
     The stream outlasts a restart of the engine. After a reconnection it asks for the events since

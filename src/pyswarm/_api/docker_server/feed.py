@@ -26,7 +26,7 @@ NO_SWARM_PAUSE_S = 1.0
 
 async def follow_commits(
     member: Callable[[], Member], clock: Clock, operation: FollowCommits
-) -> AsyncGenerator[Commit, None]:
+) -> AsyncGenerator[Commit]:
     """Yield the commits, a large one in parts. Raises ``Compacted`` for a reader that is too slow,
     and after a snapshot replaced the store."""
     since, opened_at = operation.since, clock.realtime()

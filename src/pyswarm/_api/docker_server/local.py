@@ -198,7 +198,7 @@ class LocalNode:
 
     # -- streams
 
-    async def lines(self, operation: operations.ReadLocalLogs) -> AsyncGenerator[LogLine, None]:
+    async def lines(self, operation: operations.ReadLocalLogs) -> AsyncGenerator[LogLine]:
         """Yield the output of a task on this node."""
         options = operation.options
         lines = self._executor().logs(
@@ -214,7 +214,7 @@ class LocalNode:
 
     async def usage(
         self, operation: operations.WatchUsage
-    ) -> AsyncGenerator[tuple[local.UsageSample | None, local.UsageSample | None], None]:
+    ) -> AsyncGenerator[tuple[local.UsageSample | None, local.UsageSample | None]]:
         """Yield the resource usage of a task on this node, every second."""
         before = now = None
         while (sample := await self._sample(operation.task_id)) is not None:
@@ -231,7 +231,7 @@ class LocalNode:
         """Return a sample of a task's usage; None if the task does not run."""
         try:
             usage = await self._executor().stats(task_id)
-        except (TaskGone, TaskFailed):
+        except TaskGone, TaskFailed:
             return None
         if not usage.processes:
             return None
@@ -243,7 +243,7 @@ class LocalNode:
             host_cpu_seconds=host_cpu_seconds(),
         )
 
-    async def end(self, operation: operations.WaitForExit) -> AsyncGenerator[int, None]:
+    async def end(self, operation: operations.WaitForExit) -> AsyncGenerator[int]:
         """Wait for the end of a task on this node; yield its exit code."""
         member = self._node()
         status = member.node.machine.agent.status(operation.task_id) if member is not None else None

@@ -107,7 +107,7 @@ async def _check_auto_remove(client: EngineClient, body: bytes) -> None:
     """Refuse a container that would take an existing anonymous volume with it."""
     try:
         host = fields(json.loads(body), "HostConfig")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return  # the engine reports the error
     sources = [str(bind).partition(":")[0] for bind in items(host.get("Binds"))]
     sources += [str(fields(mount).get("Source")) for mount in items(host.get("Mounts"))]

@@ -127,7 +127,7 @@ class EngineRelay:
                         data = bytes(await engine.receive_some(CHUNK_BYTES))
                 except Unavailable as error:
                     await _send_response(stream, answer_to(error))
-                except (trio.BrokenResourceError, trio.ClosedResourceError):
+                except trio.BrokenResourceError, trio.ClosedResourceError:
                     pass  # the client or the engine has gone
                 nursery.cancel_scope.cancel()
 
@@ -234,7 +234,7 @@ class EngineRelay:
         return Streaming(attrs.evolve(swarm_answer.head, encode=bytes), _merged(swarm, engine))
 
 
-async def _merged(*sources: Callable[[_Put], Awaitable[None]]) -> AsyncGenerator[bytes, None]:
+async def _merged(*sources: Callable[[_Put], Awaitable[None]]) -> AsyncGenerator[bytes]:
     """Yield what the sources put out, until all of them have ended."""
 
     async def run(source: Callable[[_Put], Awaitable[None]]) -> None:
@@ -307,7 +307,7 @@ async def _forward_request(
         if upgrades:
             await engine.send_eof()
             return
-    except (trio.BrokenResourceError, trio.ClosedResourceError, h11.RemoteProtocolError):
+    except trio.BrokenResourceError, trio.ClosedResourceError, h11.RemoteProtocolError:
         if not stream.has_gone():
             return  # the engine has read enough, and may still answer
     scope.cancel()

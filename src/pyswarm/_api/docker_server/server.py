@@ -294,7 +294,7 @@ class Engine:
         return await self.images.resolve(image, operation.auth)
 
 
-async def _log_batches(lines: Stream[TaskLine]) -> AsyncGenerator[Any, None]:
+async def _log_batches(lines: Stream[TaskLine]) -> AsyncGenerator[Any]:
     async with lines:
         try:
             while batch := await lines.take(BATCH_LINES_MAX):

@@ -289,7 +289,7 @@ class CachedSpecs(Mapping[str, S]):
         if (specs := (contents := self._contents).unlocked_by_key) is not None:
             try:
                 return specs.get(name.strip().lower() if contents.ignores_case else name, default)
-            except (AttributeError, TypeError):  # not a string; a check would cost a fifth more
+            except AttributeError, TypeError:  # not a string; a check would cost a fifth more
                 return default
         if (spec := self._contents.unlocked.get(name)) is None:
             spec = self._contents.find(name)

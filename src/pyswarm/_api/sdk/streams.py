@@ -166,7 +166,7 @@ class Stream(Generic[T]):
             return
         try:
             anyio.from_thread.check_cancelled()
-        except (RuntimeError, AttributeError):
+        except RuntimeError, AttributeError:
             return  # this is not one of AnyIO's threads, or AnyIO is older than 4.1
         except BaseException:
             if self._is_iterated and not self._is_managed:

@@ -102,7 +102,7 @@ class Feed:
 
     # -- viewers
 
-    async def watch(self) -> AsyncGenerator[bytes, None]:
+    async def watch(self) -> AsyncGenerator[bytes]:
         """Yield all rows, then their changes, as server-sent events; or only a refusal if too many
         viewers are connected."""
         if len(self._viewers) >= VIEWERS_MAX:

@@ -94,7 +94,7 @@ class StatusCollector(Collector):
         as down, because an exception would fail the application's whole scrape."""
         try:
             status, contents = self._get_status(), self._read()
-        except (Cancelled, DeadlineExceeded, Unavailable):
+        except Cancelled, DeadlineExceeded, Unavailable:
             yield _gauge(*_NODE_HEALTHY, 0)
             yield _gauge(*_NODE_READY, 0)
             return

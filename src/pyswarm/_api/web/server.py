@@ -176,7 +176,7 @@ class WebServer:
             return failure(404, f"there is no page {path!r}")
         return file
 
-    def _view(self, open_events: Callable[[], AsyncGenerator[bytes, None]]) -> Streaming:
+    def _view(self, open_events: Callable[[], AsyncGenerator[bytes]]) -> Streaming:
         """Return a stream of server-sent events. Beyond the limit, it only gives the reason."""
 
         async def events() -> AsyncIterator[bytes]:
@@ -226,7 +226,7 @@ class WebServer:
         render = partial(exposition, status, contents, [*cluster._controllers])
         return Response(200, await cluster._backend.compute(size, render), CONTENT_TYPE)
 
-    async def _log(self, id: str, *, of_service: bool) -> AsyncGenerator[bytes, None]:
+    async def _log(self, id: str, *, of_service: bool) -> AsyncGenerator[bytes]:
         """Yield the log of a task or service as server-sent events. The last event gives the reason
         if lines are missing."""
         try:
@@ -290,7 +290,7 @@ def options(
         if host_port.host == "localhost":
             host_port = attrs.evolve(host_port, host="127.0.0.1")
         ip_address(host_port.host)
-    except (InvalidArgument, ValueError):
+    except InvalidArgument, ValueError:
         raise InvalidArgument(
             f"cannot serve the dashboard at {address!r}",
             hint="expected an IP address and a port, such as 127.0.0.1:8090",

@@ -210,7 +210,7 @@ class CopiesFiles(Protocol):
     and ``FailedPrecondition`` for what cannot be copied.
     """
 
-    def copy_out(self, task_id: str, path: str, /) -> AsyncGenerator[bytes, None]:
+    def copy_out(self, task_id: str, path: str, /) -> AsyncGenerator[bytes]:
         """Yield an archive of a file, or of a directory and its contents."""
         ...
 

@@ -65,7 +65,7 @@ def _holds_unused_copy(target: Reader, record: Record) -> SansIOCoroutine[bool]:
     swarm has started from it."""
     try:
         head = yield from target.head()
-    except (DamagedBackup, NewerFormat, WrongSecret):
+    except DamagedBackup, NewerFormat, WrongSecret:
         return False
     if head is None or head.snapshot is None:
         return False

@@ -384,7 +384,7 @@ class Codec:
         try:
             wrapped, description, sealed_entries = msgpack.unpackb(content[4:])
             is_intact = content[:4] == _checksum(wrapped)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise damaged(name) from None
         if not is_intact or not (type(description) is type(sealed_entries) is bytes):
             raise damaged(name)

@@ -151,7 +151,7 @@ def is_final(kind: Head, owner: str, reader: Reader) -> SansIOCoroutine[bool]:
         return kind is Head.OWN_AHEAD
     try:
         return owner not in (yield from reader.read(1)).record.former_owners
-    except (DamagedBackup, WrongSecret):
+    except DamagedBackup, WrongSecret:
         return True
 
 

@@ -129,9 +129,7 @@ def _replace_surrogates(value: Any) -> Any:
 
 _EOF = "unexpected EOF"
 _BLANK = re.compile(r"[ \t\r\n]*")
-_STRING = re.compile(r'"(?:[^"\\\x00-\x1f]|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4}|(?!))*+')
-"""The last alternative never matches. Without it, Python before 3.11.5 keeps the part of a wrong
-escape that it has read (CPython's issue 106052)."""
+_STRING = re.compile(r'"(?:[^"\\\x00-\x1f]|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4})*+')
 _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?")
 
 

@@ -416,7 +416,7 @@ def _parse_until(text: str, now: float, is_legacy: bool) -> float:
             at = datetime.fromisoformat(text)
             return (at if at.tzinfo is not None else at.replace(tzinfo=UTC)).timestamp()
         return now - parse_duration(text)
-    except (ValueError, InvalidArgument):
+    except ValueError, InvalidArgument:
         raise (
             Refused(500, f'failed to parse value as time or duration: "{text}"')
             if is_legacy

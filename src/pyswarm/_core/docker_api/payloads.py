@@ -85,7 +85,7 @@ FORMS: Mapping[Kind, PayloadForm] = {
 # -- secrets
 
 
-def _check_driver(driver: Driver) -> Generator[Any, Any, None]:
+def _check_driver(driver: Driver) -> Generator[Any, Any]:
     try:
         yield CheckDriver(driver.name)
     except NotFound as error:  # SwarmKit reports an unknown plugin without a code

@@ -109,7 +109,7 @@ class NetworkLeases:
                 addresses.append(self._allocate_one(subnets, requested))
                 if first_only:
                     break
-        except (AddressesExhausted, AddressInUse, InvalidArgument):
+        except AddressesExhausted, AddressInUse, InvalidArgument:
             for address in addresses:
                 self._subnet_of(address).release(address)
             raise

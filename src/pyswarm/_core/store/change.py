@@ -6,17 +6,12 @@ Both are named tuples, the fastest immutable values in Python, because a turn ca
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 
 from pyswarm._base.exports import exported_by
 from pyswarm._base.machine import Reason
 
-if TYPE_CHECKING:  # type variables have defaults only since Python 3.13
-    import typing_extensions
-
-    T_co = typing_extensions.TypeVar("T_co", covariant=True, default=Any)
-else:
-    T_co = TypeVar("T_co", covariant=True)
+T_co = TypeVar("T_co", covariant=True, default=Any)
 
 
 @exported_by("pyswarm")

@@ -363,7 +363,7 @@ async def _raise_for_status(reply: HttpReply) -> None:
     content = await reply.read(ANSWER_BYTES_MAX)
     try:
         message = str(json.loads(content)["message"])
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         message = content.decode("utf-8", "replace").strip()[:500] or f"status {reply.status}"
     error_class = NoSuchObject if reply.status == 404 else EngineRefusal
     raise error_class(message, reply.status)

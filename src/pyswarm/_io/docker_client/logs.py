@@ -38,7 +38,7 @@ SILENCE_FIRST_S, SILENCE_MAX_S = 1.0, 30.0
 BATCH_S, BATCH_BYTES = 0.05, 1 << 20
 
 MayContinue = Callable[[], Awaitable[bool]]
-Batches = AsyncGenerator[Iterable[LogLine], None]
+Batches = AsyncGenerator[Iterable[LogLine]]
 
 
 async def read_lines(
@@ -50,7 +50,7 @@ async def read_lines(
     follow: bool,
     tail: int | None,
     may_continue: MayContinue | None = None,
-) -> AsyncGenerator[LogLine, None]:
+) -> AsyncGenerator[LogLine]:
     """Yield the lines of the log at ``path``, as :meth:`pyswarm._core.agent.Executor.logs` does.
     Raises ``EngineRefusal``, and without ``follow`` also ``Unavailable``. ``may_continue`` tells
     whether more may come though the stream has ended."""

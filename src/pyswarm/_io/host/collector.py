@@ -15,7 +15,6 @@ has to opt in (``tune_gc=True``). By default, a node only makes young collection
 from __future__ import annotations
 
 import gc
-import sys
 import threading
 from collections.abc import Callable
 
@@ -30,7 +29,7 @@ THAW_EVERY_S = 3600.0
 """Seconds between two full collections. Each is a pause, so they are rare, and never run on a
 leader whose followers could start an election."""
 
-PYTHON_THRESHOLDS = (700 if sys.version_info < (3, 13) else 2000, 10)
+PYTHON_THRESHOLDS = (2000, 10)
 
 RAISED_THRESHOLDS = (4000, 10, 10)
 """With Python's thresholds, the objects of the writes in flight survive two collections. They then

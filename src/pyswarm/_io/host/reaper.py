@@ -16,7 +16,7 @@ import sys
 PR_SET_CHILD_SUBREAPER = 36
 
 
-def main(report: int, command: "list[str]") -> None:
+def main(report: int, command: list[str]) -> None:
     os.set_inheritable(report, False)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)

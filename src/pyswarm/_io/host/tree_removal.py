@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-def remove_entries(top: str, keep: "Callable[[str], bool] | None" = None) -> "dict[str, OSError]":
+def remove_entries(top: str, keep: Callable[[str], bool] | None = None) -> dict[str, OSError]:
     """Remove a directory, except for its entries whose names ``keep`` selects. Return the paths
     that could not be removed, each with its error.
 
@@ -60,7 +60,7 @@ def remove_entries(top: str, keep: "Callable[[str], bool] | None" = None) -> "di
     return left
 
 
-def _unlink(name: str, parent: "int | None") -> bool:
+def _unlink(name: str, parent: int | None) -> bool:
     """Remove a file or a link. Return False for a directory."""
     try:
         os.unlink(name, dir_fd=parent)
@@ -74,7 +74,7 @@ def _unlink(name: str, parent: "int | None") -> bool:
     return True
 
 
-def _remove_if_empty(name: str, parent: "int | None") -> bool:
+def _remove_if_empty(name: str, parent: int | None) -> bool:
     try:
         os.rmdir(name, dir_fd=parent)
     except OSError as error:
@@ -84,7 +84,7 @@ def _remove_if_empty(name: str, parent: "int | None") -> bool:
     return True
 
 
-def _remove_emptied(path: "list[str]", parent: "int | None", left: "dict[str, OSError]") -> None:
+def _remove_emptied(path: list[str], parent: int | None, left: dict[str, OSError]) -> None:
     """Remove the last directory of ``path``, unless something has stayed in it."""
     name = path.pop()
     try:
@@ -95,7 +95,7 @@ def _remove_emptied(path: "list[str]", parent: "int | None", left: "dict[str, OS
         left[os.path.join(*path, name)] = error
 
 
-def _enter(name: str, parent: "int | None") -> "tuple[int, os.stat_result, list[str]]":
+def _enter(name: str, parent: int | None) -> tuple[int, os.stat_result, list[str]]:
     """Open a directory, and return its descriptor, its status and its entries."""
     # Root needs no permission, and must not change the mode of what a task swaps in meanwhile.
     if os.geteuid() != 0:
@@ -111,7 +111,7 @@ def _enter(name: str, parent: "int | None") -> "tuple[int, os.stat_result, list[
         raise
 
 
-def _leave(current: "int | None", expected: "os.stat_result | None") -> "int | None":
+def _leave(current: int | None, expected: os.stat_result | None) -> int | None:
     """Close the current directory, and return its parent, or None above the top."""
     assert current is not None
     parent = None

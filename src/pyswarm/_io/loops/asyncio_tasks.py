@@ -30,12 +30,7 @@ the end, because a task that has swallowed the program's cancellation would keep
 ending."""
 
 FORCED_CANCEL_ROUNDS = 4
-"""The first forced cancellation is repeated in this many consecutive iterations of the loop."""
-
-FORCED_CANCEL_ROUNDS_MAX = 1024 if sys.version_info < (3, 12) else FORCED_CANCEL_ROUNDS
-"""Each further forced cancellation is repeated twice as often, up to this limit. In Python 3.11,
-``wait_for`` drops a cancellation unless its argument really waits, which a consumer may do only
-once for each batch."""
+"""A forced cancellation is repeated in this many consecutive iterations of the loop."""
 
 
 class TaskCancelled(Cancelled):
@@ -181,18 +176,7 @@ def _stop_once(
     return stop
 
 
-def repeating_canceller(task: asyncio.Task[Any]) -> Callable[[], None]:
-    """Return a function that cancels ``task`` in several consecutive rounds of its loop."""
-    rounds = FORCED_CANCEL_ROUNDS
-
-    def cancel() -> None:
-        nonlocal rounds
-        _cancel_repeatedly(task, rounds)
-        rounds = min(2 * rounds, FORCED_CANCEL_ROUNDS_MAX)
-
-    return cancel
-
-
-def _cancel_repeatedly(task: asyncio.Task[Any], rounds: int) -> None:
+def cancel_repeatedly(task: asyncio.Task[Any], rounds: int = FORCED_CANCEL_ROUNDS) -> None:
+    """Cancel ``task`` in several consecutive rounds of its loop."""
     if task.cancel() and rounds > 1:
-        task.get_loop().call_soon(_cancel_repeatedly, task, rounds - 1)
+        task.get_loop().call_soon(cancel_repeatedly, task, rounds - 1)

@@ -6,7 +6,6 @@ cancellation, and the cancellation cannot get lost. asyncio guarantees none of t
 - The thread of ``to_thread``, the task of ``shield`` and the children of ``gather`` can outlive the
   task that awaited them.
 - ``Task.cancel`` passes through anyio's shields, which also protect anyio's threads.
-- In Python 3.11, ``wait_for`` drops a cancellation that arrives together with a result.
 
 :class:`AwaitedWork` therefore examines a task after each of its steps, and does the same for the
 tasks that it awaits. It cannot put that off until the cancellation, because a timeout or a failing
@@ -187,7 +186,6 @@ class Follower:
         self._is_closed = self._has_replaced_cancel = False
         self._subscribed: asyncio.Future[Any] | None = None
         self._awaited: asyncio.Future[Any] | None = None
-        self._wait_for: asyncio.Future[Any] | None = None  # the argument of 3.11's `wait_for`
         self._received = task.cancelling()  # how many requests to cancel it have arrived
         self._position: object = None  # where the task is suspended, once the work is cancelled
         self._cancelled_at: object = None  # where the last request arrived
@@ -233,28 +231,22 @@ class Follower:
         work, awaited = self._work, internals.awaited_future(self.task)
         if awaited is not None and awaited is self._awaited:
             return
-        self._awaited, previous = awaited, self._wait_for
-        self._wait_for, children, watched = internals.awaited_in_frames(self.task)
-        for child in (awaited, self._wait_for, *children):
+        self._awaited = awaited
+        children, watched = internals.awaited_in_frames(self.task)
+        for child in (awaited, *children):
             if child is not None:
                 work.add(child, self.relation, self)
         for future in watched:
             work.add(future, Relation.WATCHED, self)
         if work.is_cancelled and self.relation is Relation.CHILD:
-            self._check_cancellation(previous)
+            self._check_cancellation()
         else:
             self._received = self.task.cancelling()
 
-    def _check_cancellation(self, waited_for: asyncio.Future[Any] | None) -> None:
-        """Repeat a cancellation that the last step, in ``wait_for(waited_for)``, has dropped."""
+    def _check_cancellation(self) -> None:
+        """Note where a cancellation has arrived, and repeat it if the last step has ignored it."""
         before, self._position = self._position, internals.position_of(self.task)
         if self.task.cancelling() > self._received:
-            if waited_for is not None and waited_for.done() and not waited_for.cancelled():
-                # The next `wait_for` could drop it too, but passes on that of its argument.
-                if self._wait_for is None or not self._wait_for.cancel():
-                    self.task.uncancel()
-                    self.cancel()
-                return
             self._cancelled_at = self._cancelled_at or before
         self._received = self.task.cancelling()
         if self._cancels_handler:

@@ -23,7 +23,7 @@ import trio
 from pyswarm._io import internals
 from pyswarm._io.host import fork
 from pyswarm._io.host.fork import check_not_forked
-from pyswarm._io.loops.asyncio_tasks import AsyncioTasks, repeating_canceller
+from pyswarm._io.loops.asyncio_tasks import AsyncioTasks, cancel_repeatedly
 from pyswarm._io.loops.calls import Call, DirectCall, Workers, deliver, nothing
 from pyswarm._io.loops.inbox import ALIVE_CHECK_S, Inbox
 from pyswarm._io.loops.interrupters import AsyncioInterrupter, Interrupter, TrioInterrupter
@@ -416,7 +416,7 @@ class AsyncioLoop(Loop):
     def forced_canceller(self) -> Callable[[], None]:
         task = asyncio.current_task()
         assert task is not None
-        return partial(self.soon, repeating_canceller(task))
+        return partial(self.soon, partial(cancel_repeatedly, task))
 
     def guest(self) -> TrioLoop | None:
         return self._loop._trio_guest() if isinstance(self._loop, TrioHost) else None

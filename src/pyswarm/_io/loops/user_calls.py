@@ -280,7 +280,7 @@ class SupervisedCall:
                 self._cancel_again = partial(loop.soon, partial(work.force, self._cancel_again))
                 try:
                     result = await resolve(function, *args)
-                except (Exception, BaseExceptionGroup, asyncio.CancelledError, SystemExit):
+                except Exception, BaseExceptionGroup, asyncio.CancelledError, SystemExit:
                     await self._finish_work(home, work, has_raised=True)
                     raise
                 await self._finish_work(home, work, has_raised=False)

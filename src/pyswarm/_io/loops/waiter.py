@@ -146,7 +146,7 @@ def checked_timeout(timeout: float | str | timedelta) -> float:
         seconds = as_seconds(timeout)
         if seconds >= 0:  # False for NaN too
             return seconds
-    except (TypeError, InvalidArgument):
+    except TypeError, InvalidArgument:
         pass
     raise InvalidArgument(
         f"a timeout must be a number of seconds, 0 or more: {timeout!r}",

@@ -122,7 +122,7 @@ async def exchange(
         request_headers["Content-Length"] = str(len(body))
     try:
         request = h11.Request(method=method, target=target, headers=list(request_headers.items()))
-    except (h11.LocalProtocolError, UnicodeError):  # their text may quote a token
+    except h11.LocalProtocolError, UnicodeError:  # their text may quote a token
         raise Unavailable(f"a request to {peer} has a path or header that HTTP forbids") from None
     data = connection.send(request) or b""
     try:

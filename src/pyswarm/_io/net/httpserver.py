@@ -239,7 +239,7 @@ class HttpServer:
         """Serve one connection until its end."""
         try:
             await _Connection(self, stream).run()
-        except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
+        except trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError:
             pass  # the client went away, or reads nothing
         except Exception:
             logger.exception("a connection was dropped")  # other connections must keep running
@@ -519,7 +519,7 @@ class _Connection:
                     await self._send_part(data)
             if not is_raw:
                 await self._send_part(written(self._h11, h11.EndOfMessage()))
-        except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
+        except trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError:
             pass
         except Exception as problem:
             logger.warning("a stream ended early: %s", problem)
@@ -551,7 +551,7 @@ class _Connection:
             await feed(b"")
             while not self._stream.has_gone():  # noqa: ASYNC110 - no event reports it
                 await trio.sleep(GONE_LOOK_S)
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             pass
         scope.cancel()
 

@@ -25,7 +25,7 @@ def registry_context(host: str) -> ssl.SSLContext | None:
     if not files:
         return None
     context = ssl.create_default_context()
-    # Python 3.13 requires a CA to state its key usage, which Docker's documented recipe omits.
+    # Python requires a CA to state its key usage, which Docker's documented recipe omits.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     for file in files:
         try:

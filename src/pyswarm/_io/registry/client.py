@@ -98,7 +98,7 @@ class Credentials:
             data = {key.lower(): value for key, value in data.items()}  # Go ignores their case
             names = ("username", "password", "identitytoken", "registrytoken")
             return cls(*(str(data.get(name) or "") for name in names))
-        except (ValueError, AttributeError):
+        except ValueError, AttributeError:
             raise InvalidArgument("invalid X-Registry-Auth header") from None
 
     @property
@@ -329,7 +329,7 @@ class _RegistryRequest:
             document = json.loads(answer.body)
             token = document.get("token") or document.get("access_token")
             self.identity_token = str(document.get("refresh_token") or self.identity_token)
-        except (ValueError, AttributeError):
+        except ValueError, AttributeError:
             token = None
         if not isinstance(token, str) or not token.isascii() or not token.isprintable():
             raise Unavailable("authorization server did not include a token in the response")
@@ -364,7 +364,7 @@ def _retry_after(answer: RegistryResponse, default_s: float) -> float:
         if text.isdecimal():
             return float(text)
         return max(parsedate_to_datetime(text).timestamp() - time.time(), 0.0)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return default_s
 
 
@@ -396,7 +396,7 @@ def _error_message(answer: RegistryResponse) -> str:
             return str(body["details"])[:300]
         first = body["errors"][0]
         return str(first.get("message") or first.get("code"))[:300]
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         return "authentication required" if answer.status == 401 else ""
 
 
@@ -421,7 +421,7 @@ def _platforms(answer: RegistryResponse) -> tuple[Platform, ...]:
         platforms = [
             Platform(str(e.get("os", "")), str(e.get("architecture", ""))) for e in entries
         ]
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         return ()
     known = [platform for platform in platforms if platform.os not in ("", "unknown")]
     return tuple(dict.fromkeys(known))

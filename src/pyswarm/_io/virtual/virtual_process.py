@@ -266,7 +266,7 @@ def _cancel_until_done(task: asyncio.Task[Any]) -> None:
 
 @contextmanager
 def adopting_tasks(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
-    """Let each process know its asyncio tasks. Before Python 3.12, a task hides its context."""
+    """Let each process know its asyncio tasks."""
     previous: Any = loop.get_task_factory()
 
     def create_task(loop: asyncio.AbstractEventLoop, coro: Any, **options: Any) -> Any:

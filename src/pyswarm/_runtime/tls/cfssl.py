@@ -143,7 +143,7 @@ def _certificate_in(status: int, body: bytes) -> bytes:
     """Return the certificate in a response. Raises ``ValueError`` with the server's reason."""
     try:
         answer = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         answer = None
     match answer:
         case {"success": True, "result": {"certificate": str(pem)}}:

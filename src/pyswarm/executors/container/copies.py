@@ -16,9 +16,7 @@ from pyswarm._io.failures.errorgroups import run_alongside
 from pyswarm.errors import FailedPrecondition, NotFound
 
 
-async def copy_out(
-    client: EngineClient, container_id: str, path: str
-) -> AsyncGenerator[bytes, None]:
+async def copy_out(client: EngineClient, container_id: str, path: str) -> AsyncGenerator[bytes]:
     """Yield an archive of what is at ``path``. Raises ``NotFound`` and ``FailedPrecondition``."""
     query = {"path": posixpath.join("/", path)}
     with _translate_errors(path):

@@ -64,7 +64,7 @@ def engine_errors(kind: type[TaskRejected] | type[TaskFailed]) -> Iterator[None]
     unreachable engine becomes a temporary failure."""
     try:
         yield
-    except (TaskFailed, TaskRejected, TaskGone, TemporaryFailure):
+    except TaskFailed, TaskRejected, TaskGone, TemporaryFailure:
         raise
     except EngineRefusal as refusal:
         details = details_of_refusal(refusal.message, refusal.status)

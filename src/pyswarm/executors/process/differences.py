@@ -34,7 +34,7 @@ def _fails(look_up: Callable[[], object]) -> bool:
     def run() -> None:
         try:
             look_up()
-        except (OSError, KeyError, ValueError):
+        except OSError, KeyError, ValueError:
             has_failed.set()
 
     thread = threading.Thread(target=run, name="pyswarm lookup", daemon=True)

@@ -33,8 +33,8 @@ class Handover:
     def __init__(
         self,
         directory: str,
-        kept: "list[str]",
-        hosts_files: "list[str]",
+        kept: list[str],
+        hosts_files: list[str],
         record: str,
         stop_signal: int,
         grace_s: float,
@@ -73,7 +73,7 @@ class Handover:
         os.chdir("/")
         self.listener.listen()
 
-    def accept(self, control: int, task: int, mount_fds: "list[int]") -> bool:
+    def accept(self, control: int, task: int, mount_fds: list[int]) -> bool:
         """Greet a node, and move its connection to the descriptor ``control``. Return whether that
         succeeded."""
         fields = [str(os.getpid()), str(task), ",".join(map(str, mount_fds)), self.record]
@@ -115,7 +115,7 @@ class Handover:
     def can_be_found(self) -> bool:
         try:
             return os.stat(f"{self.directory}/{SOCKET}").st_ino == self.inode
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
         except OSError:
             return True  # the disk may recover

@@ -31,7 +31,7 @@ def abi() -> int:
     return max(0, int(libc.syscall(SYS_CREATE_RULESET, None, 0, CREATE_RULESET_VERSION)))
 
 
-def deny(hidden: "list[str]", visible: "list[str]") -> None:
+def deny(hidden: list[str], visible: list[str]) -> None:
     """Prevent this process from reading or connecting to anything in ``hidden``, except for the
     paths in ``visible``."""
     access = READ_FILE | (RESOLVE_UNIX if abi() >= ABI_RESOLVE_UNIX else 0)
@@ -53,7 +53,7 @@ def hide_other_processes() -> None:
         enforce(create(0, SCOPE_ABSTRACT_UNIX_SOCKET))
 
 
-def siblings(hidden: "list[str]") -> "list[str]":
+def siblings(hidden: list[str]) -> list[str]:
     """Return the paths that cover the whole file tree except ``hidden``."""
     above = set()
     for path in hidden:

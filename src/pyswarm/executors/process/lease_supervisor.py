@@ -75,7 +75,7 @@ class LeaseSupervisor(Supervisor):
     """Uses the commands, the reaping and the killing of a task's supervisor, but has no log, no
     sandbox and no probes."""
 
-    def __init__(self, fields: "list[str]", control: int, stdin: int) -> None:
+    def __init__(self, fields: list[str], control: int, stdin: int) -> None:
         values = iter(fields)
         self.deadline: float = float(next(values))
         self.grace: float = float(next(values))
@@ -164,7 +164,7 @@ class LeaseSupervisor(Supervisor):
         self.main = self.process.pid
         return True
 
-    def spawn(self, argv: "list[str]") -> None:
+    def spawn(self, argv: list[str]) -> None:
         self.process: subprocess.Popen[bytes] = subprocess.Popen(
             argv,
             stdin=self.stdin,
@@ -183,7 +183,7 @@ class LeaseSupervisor(Supervisor):
 
     # -- events
 
-    def handle_command(self, words: "list[str]") -> None:
+    def handle_command(self, words: list[str]) -> None:
         match words:
             case ["until", deadline]:
                 self.deadline = float(deadline)
@@ -249,7 +249,7 @@ class LeaseSupervisor(Supervisor):
 
     # -- the command's processes
 
-    def processes(self) -> "list[int]":
+    def processes(self) -> list[int]:
         """Return the command's processes. Outside Linux, only the main process and its group can be
         found. A negative number stands for that group."""
         if not IS_LINUX:
@@ -266,7 +266,7 @@ class LeaseSupervisor(Supervisor):
             pids += children(pid)
         return pids
 
-    def not_interrupted(self) -> "list[int]":
+    def not_interrupted(self) -> list[int]:
         """Return the processes that the interruption has missed, such as the background jobs of a
         script. The others may be cleaning up, which SIGTERM would cut short."""
         number = self.interruption
@@ -281,12 +281,12 @@ class LeaseSupervisor(Supervisor):
             self.terminate(self.processes(), as_group=True)
             self.is_stopping, self.grace_ends = True, now() + self.grace
 
-    def terminate(self, pids: "list[int]", *, as_group: bool = False) -> None:
+    def terminate(self, pids: list[int], *, as_group: bool = False) -> None:
         self.signal_processes(pids, signal.SIGTERM, as_group=as_group)
         if pids and self.status is not None and not (self.interruption and self.code()):
             self.warn(pids, "the command has exited, and its remaining processes get SIGTERM")
 
-    def signal_processes(self, pids: "list[int]", number: int, *, as_group: bool = True) -> None:
+    def signal_processes(self, pids: list[int], number: int, *, as_group: bool = True) -> None:
         """Send a signal, and wake stopped processes so that they can handle it. With ``as_group``,
         the command's own group is signalled as a whole, which includes a child that is just being
         forked."""
@@ -295,14 +295,14 @@ class LeaseSupervisor(Supervisor):
             for target in sorted(targets):
                 send_signal(target, each)
 
-    def kill_once(self) -> "list[int]":
+    def kill_once(self) -> list[int]:
         refused = super().kill_once()
         if refused and not self.has_refused:
             self.has_refused = True
             self.warn(refused, "the command cannot be killed, because it runs as another user")
         return refused
 
-    def warn(self, pids: "list[int]", reason: str) -> None:
+    def warn(self, pids: list[int], reason: str) -> None:
         """Have the holder log a warning, or print it if the holder has died."""
         listed = ",".join(map(str, pids[:LISTED_MAX]))
         try:
@@ -333,7 +333,7 @@ def ignores(pid: int, number: int) -> bool:
     try:
         with open(f"/proc/{pid}/status", "rb") as file:
             mask = file.read().partition(b"\nSigIgn:")[2].split()[0]
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return True
     return bool(int(mask, 16) >> (number - 1) & 1)
 

@@ -27,7 +27,7 @@ LINE_BYTES_MAX = 1024 * 1024
 """A longer line is split into several, so that output without newlines cannot fill the memory."""
 
 
-def split_line(line: bytes) -> "list[bytes]":
+def split_line(line: bytes) -> list[bytes]:
     """Split a line into parts of at most :data:`LINE_BYTES_MAX`, between UTF-8 characters."""
     parts, start = [], 0
     while len(line) - start > LINE_BYTES_MAX:
@@ -144,7 +144,7 @@ class Log:
             return True
         return bool(lines)
 
-    def append(self, stream: int, lines: "list[bytes]", flag: int = 0) -> None:
+    def append(self, stream: int, lines: list[bytes], flag: int = 0) -> None:
         if not (lines and self.files_max):
             return
         now, records, size, output = time.time(), [], 0, 0

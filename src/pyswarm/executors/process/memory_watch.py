@@ -25,7 +25,7 @@ it runs in its parent's address space, all of which ``/proc`` reports for both."
 class MemoryWatch:
     """Polls the memory of all processes below a supervisor."""
 
-    def __init__(self, limit: int, root: int, children: "Callable[[int], list[int]]") -> None:
+    def __init__(self, limit: int, root: int, children: Callable[[int], list[int]]) -> None:
         self.is_exceeded: bool = False
         self._limit, self._root, self._children = limit, root, children
         self._used = 0
@@ -64,11 +64,11 @@ def page_faults(pid: int) -> int:
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
             return int(file.read().rpartition(b")")[2].split()[7])
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0
 
 
-def read_bytes(path: str, names: "tuple[bytes, ...]") -> int:
+def read_bytes(path: str, names: tuple[bytes, ...]) -> int:
     """Return the sum of these fields of a file in ``/proc``, or 0 if it cannot be read."""
     try:
         with open(path, "rb") as file:

@@ -192,7 +192,7 @@ class _Tree:
         )
 
 
-def enter(text: str, mount_fds: "list[int]") -> None:
+def enter(text: str, mount_fds: list[int]) -> None:
     """Apply the plan to this process."""
     plan = json.loads(text)
     if not is_landlock_only(plan):
@@ -204,11 +204,11 @@ def enter(text: str, mount_fds: "list[int]") -> None:
     drop_capabilities(plan)
 
 
-def is_landlock_only(plan: "dict[str, Any]") -> bool:
+def is_landlock_only(plan: dict[str, Any]) -> bool:
     return plan.get("isolation") == "landlock" and "follows_host" in plan
 
 
-def has_user_namespace(plan: "dict[str, Any]") -> bool:
+def has_user_namespace(plan: dict[str, Any]) -> bool:
     """Return whether the task gets a new user namespace, which also hides other processes."""
     return plan.get("isolation") == "userns" and "user" not in plan
 
@@ -223,7 +223,7 @@ def enter_user_namespace() -> None:
         set_sysctl(f"/proc/self/{name}", value)
 
 
-def enter_namespaces(plan: "dict[str, Any]", mount_fds: "list[int]") -> None:
+def enter_namespaces(plan: dict[str, Any], mount_fds: list[int]) -> None:
     if "user" in plan:
         check_call("setns", libc.setns(mount_fds[plan["user"]], CLONE_NEWUSER))
     elif has_user_namespace(plan):
@@ -273,7 +273,7 @@ def enter_namespaces(plan: "dict[str, Any]", mount_fds: "list[int]") -> None:
             os.close(source)
 
 
-def hide(plan: "dict[str, Any]") -> "dict[str, int]":
+def hide(plan: dict[str, Any]) -> dict[str, int]:
     """Cover the plan's ``hide`` paths, and mount its ``keep`` paths again. Return the device number
     of each covering tmpfs, by path. These mounts are still writable."""
     saved = {path: save_mount(path) for path in plan["keep"] if os.path.lexists(path)}
@@ -302,12 +302,12 @@ def hide(plan: "dict[str, Any]") -> "dict[str, int]":
     return covers
 
 
-def save_mount(path: str) -> "int | str":
+def save_mount(path: str) -> int | str:
     """Return a copy of the mount at a path, or the target of a symbolic link."""
     return os.readlink(path) if os.path.islink(path) else clone(path)
 
 
-def restore_mount(path: str, saved: "int | str") -> None:
+def restore_mount(path: str, saved: int | str) -> None:
     """Recreate a mount or symbolic link at ``path`` from the result of :func:`save_mount`."""
     os.makedirs(os.path.dirname(path), exist_ok=True)
     if isinstance(saved, str):
@@ -343,7 +343,7 @@ def probe(method: str) -> None:
         print("yes")
 
 
-def drop_capabilities(plan: "dict[str, Any]") -> None:
+def drop_capabilities(plan: dict[str, Any]) -> None:
     """Drop the capabilities of the plan."""
     for number in plan["drop"]:
         check_call("capabilities", libc.prctl(PR_CAPBSET_DROP, number, 0, 0, 0))
@@ -358,7 +358,7 @@ def set_sysctl(path: str, value: str) -> None:
         raise OSError(error.errno, f"write {path}: {reason}") from None
 
 
-def open_source(planned: "dict[str, object]", mount_fds: "list[int]") -> int:
+def open_source(planned: dict[str, object], mount_fds: list[int]) -> int:
     """Open the sources of all mounts before any of them is covered or made read-only."""
     if planned["kind"] == "tmpfs":
         return -1
@@ -369,8 +369,8 @@ def open_source(planned: "dict[str, object]", mount_fds: "list[int]") -> int:
 
 
 def clone_following_mounts(
-    mounts: "list[dict[str, Any]]", propagations: "tuple[str, str]"
-) -> "dict[int, int]":
+    mounts: list[dict[str, Any]], propagations: tuple[str, str]
+) -> dict[int, int]:
     """Clone the planned mounts that have one of these propagation modes. Return their descriptors
     by their index in ``mounts``."""
     return {
@@ -399,7 +399,7 @@ def clone_following(source: str, *, flat: bool, is_shared: bool) -> int:
 
 
 def attach_with_private_submounts(source: int, path: str) -> None:
-    def points_below() -> "list[str]":
+    def points_below() -> list[str]:
         return [point for point, _ in mount_points() if point != path and is_inside(point, path)]
 
     covered = points_below()  # the kernel goes on listing the mounts that the new one hides
@@ -410,7 +410,7 @@ def attach_with_private_submounts(source: int, path: str) -> None:
             mount("", point, "", MS_PRIVATE)
 
 
-def mount_points() -> "list[tuple[str, list[str]]]":
+def mount_points() -> list[tuple[str, list[str]]]:
     """Return the mount points, oldest first, with their propagation."""
     points = []
     with open("/proc/self/mountinfo", "rb") as file:
@@ -452,7 +452,7 @@ def open_beneath(top: int, path: str) -> int:
     return descriptor
 
 
-def apply_mount(tree: _Tree, planned: "dict[str, object]", source: int) -> None:
+def apply_mount(tree: _Tree, planned: dict[str, object], source: int) -> None:
     """Create one mount of the plan."""
     target = str(planned["target"])
     if planned["kind"] == "tmpfs":

@@ -320,7 +320,7 @@ class SupervisedTask:
                 *lines, rest = (rest + chunk).split(b"\n")
                 for line in lines:
                     self._on_message(line.decode().split())
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             pass
         except trio.Cancelled:  # the loop ends, although the executor was not closed
             self._is_detached = self._outlives_node

@@ -120,7 +120,7 @@ def find_survivors(directories: Mapping[str, Path]) -> Survivors:
             continue
         try:
             summary = json.loads((path / SUMMARY).read_bytes())
-        except (FileNotFoundError, ValueError):  # the host lost power
+        except FileNotFoundError, ValueError:  # the host lost power
             survivors.lost.append(task_id)
             continue
         if (path / OUTCOME).exists() and (outcome := (path / OUTCOME).read_bytes()):

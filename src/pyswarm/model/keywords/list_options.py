@@ -306,14 +306,14 @@ class ListOption:
         """Convert an argument to entries. Raises ``InvalidArgument`` if it is invalid."""
         try:
             return tuple(self.parse(item))
-        except (TypeError, ValueError, AttributeError):
+        except TypeError, ValueError, AttributeError:
             raise InvalidArgument(f"invalid {self.what}: {type(item).__name__}") from None
 
     def removals(self, item: Any, present: Present) -> list[tuple[str, list[Any]]]:
         """Return what an argument removes. Raises ``InvalidArgument`` if it is invalid."""
         try:
             return list(self.removed(self, item, present))
-        except (TypeError, ValueError, AttributeError):
+        except TypeError, ValueError, AttributeError:
             raise InvalidArgument(f"invalid {self.what}: {type(item).__name__}") from None
 
 

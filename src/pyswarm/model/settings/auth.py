@@ -43,7 +43,7 @@ def _is_header(text: str) -> bool:
         return True
     try:
         return isinstance(json.loads(urlsafe_b64decode(text + "=" * (-len(text) % 4))), dict)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
 
 
@@ -61,5 +61,5 @@ def sealed_auth(text: str) -> Sealed | None:
     try:
         fields = msgpack.unpackb(b64decode(text[len(MARK) :], validate=True))
         return Sealed(*fields)
-    except (ValueError, TypeError, msgpack.UnpackException):
+    except ValueError, TypeError, msgpack.UnpackException:
         return None

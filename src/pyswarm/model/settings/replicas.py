@@ -57,7 +57,7 @@ def _parse(label: str) -> ReplicaPolicy | None:
             Availability[fields["availability"].upper()],
             float(fields["remove-after"]),
         )
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
 
 

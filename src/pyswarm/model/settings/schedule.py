@@ -140,7 +140,7 @@ def _problem(schedule: Schedule) -> str:
         _zone(schedule.timezone)
     except InvalidArgument as error:
         return error.message
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         return f"unknown time zone {schedule.timezone[:LENGTH_MAX]!r}"
     return ""
 
@@ -160,7 +160,7 @@ def _five_fields(cron: str) -> str:
 def _is_readable(cron: str) -> bool:
     try:
         CronSim(_five_fields(cron), _EPOCH)
-    except (CronSimError, ValueError):
+    except CronSimError, ValueError:
         return False
     return True
 

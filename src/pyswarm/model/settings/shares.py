@@ -29,7 +29,7 @@ def parse_reservation(kind: str, amount: object) -> GenericResource:
         return GenericResource(kind, amount)
     try:
         number = float(amount)  # type: ignore[arg-type]
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         number = float("nan")
     if number.is_integer():
         return GenericResource(kind, int(number))

@@ -24,7 +24,7 @@ from queue import Empty
 from typing import Any, NoReturn, Self, TypeVar, TypeVarTuple
 
 from pyswarm._base.exports import exported_by
-from pyswarm._io.internals import RoundBasedLoop, context_of, run_handle
+from pyswarm._io.internals import RoundBasedLoop, run_handle
 from pyswarm._io.loops import BackgroundLoop, TrioHost, TrioLoop, current_loop, trio_loop
 from pyswarm._io.virtual.determinism import (
     SOCKET,
@@ -184,7 +184,7 @@ class VirtualEventLoop(RoundBasedLoop, TrioHost):
             handle = self._due_callbacks.popleft()
             if handle.cancelled():
                 continue
-            process = context_of(handle).get(current_process)
+            process = handle.get_context().get(current_process)
             if process is None:
                 run_handle(handle)
             elif process.pauses:

@@ -107,7 +107,7 @@ async def test_published_port_reaches_function_tasks() -> None:
         async def answers() -> bool:
             try:
                 return await ask("127.0.0.32", port, b"hello") == b"hello"
-            except (OSError, trio.BrokenResourceError):
+            except OSError, trio.BrokenResourceError:
                 return False
 
         await until(answers)
@@ -155,7 +155,7 @@ async def test_a_port_answers_on_nodes_without_a_task() -> None:
 async def says_back(host: str, port: int, said: bytes) -> bool:
     try:
         return await ask(host, port, said) == said
-    except (OSError, trio.BrokenResourceError):
+    except OSError, trio.BrokenResourceError:
         return False
 
 

@@ -74,7 +74,7 @@ async def answers(at: tuple[str, int]) -> bool:
         async with await trio.open_tcp_stream(*at) as stream:
             await stream.send_all(b"?")
             return await stream.receive_some(1) == b"!"
-    except (OSError, trio.BrokenResourceError):
+    except OSError, trio.BrokenResourceError:
         return False
 
 

@@ -54,7 +54,7 @@ async def ask(host: str, port: int) -> str:
         async with await trio.open_tcp_stream(host, port) as stream:
             await stream.send_all(b"?")
             return b"".join([part async for part in stream]).decode()
-    except (OSError, trio.BrokenResourceError):
+    except OSError, trio.BrokenResourceError:
         return ""
 
 
@@ -288,7 +288,7 @@ async def test_task_receives_the_client_address_on_request() -> None:
                         await client.connect((host, port))
                         own = client.getsockname()
                         header = await trio.SocketStream(client).receive_some(28)
-                    except (OSError, trio.BrokenResourceError):
+                    except OSError, trio.BrokenResourceError:
                         return False
                 return header == proxy_header(own, (host, port))
 

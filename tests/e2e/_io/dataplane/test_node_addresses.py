@@ -38,7 +38,7 @@ async def is_served(host, port):
         async with await trio.open_tcp_stream(host, port) as stream:
             await stream.send_all(b"HEAD / HTTP/1.0\r\n\r\n")
             return b"200 OK" in await stream.receive_some()
-    except (OSError, trio.BrokenResourceError):
+    except OSError, trio.BrokenResourceError:
         return False
 
 

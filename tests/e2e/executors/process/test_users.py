@@ -134,9 +134,7 @@ with Cluster.init(state_dir=state, executor=executor) as cluster:
 
 @pytest.mark.skipif(not shutil.which("setpriv"), reason="setpriv is missing")
 def test_a_task_of_another_user_works_on_a_node_in_a_default_container(top: Path) -> None:
-    version = f"python{sys.version_info.major}.{sys.version_info.minor}"
-    candidates = filter(None, (shutil.which(version, path=os.defpath), *PYTHONS))
-    python = next(filter(may_run, candidates), "")
+    python = next(filter(may_run, PYTHONS), "")
     packages = [str(Path(pyswarm.__file__).parents[1]), *(p for p in sys.path if "-packages" in p)]
     readable = subprocess.run(["ls", *packages], user=NOBODY, capture_output=True).returncode == 0
     if not python or not readable:

@@ -82,14 +82,6 @@ async def test_private_registry_behind_a_proxy_uses_dockers_certificates(
     await trio.run_process([*command.split(), *more], stderr=subprocess.DEVNULL)
     tls, tunnels = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), []
     tls.load_cert_chain(certificate, key)
-    default = ssl.create_default_context
-
-    def strict(**options):  # as in Python 3.13
-        context = default(**options)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT
-        return context
-
-    monkeypatch.setattr(ssl, "create_default_context", strict)
     monkeypatch.setattr(certificates, "SYSTEM_DIRECTORY", tmp_path)
     async with trio.open_nursery() as nursery:
         serve = partial(trio.serve_tcp, host="127.0.0.1")

@@ -97,7 +97,7 @@ def _json_object(body: bytes) -> dict[str, Any]:
     reports that error when it gets the request."""
     try:
         return dict(fields(json.loads(body)))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
 
 

@@ -128,7 +128,7 @@ class RemoteBackend(ForwardingBackend):
         )
         try:
             value, state, _ = await self.connection.answer(number)
-        except (InvalidArgument, Internal):
+        except InvalidArgument, Internal:
             if self.peer_format < wire.peer_format:  # the call has failed over to an older server
                 self._encode_call(operation, target, bound)
             raise

@@ -128,5 +128,5 @@ def _metadata_directories(site: Path) -> list[Path]:
 def _read(path: Path) -> str:
     try:
         return path.read_text("utf-8", "surrogateescape")
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         return ""

@@ -86,7 +86,7 @@ class Completions:
         while not self._has_ended:
             try:
                 ended, total, position = await self._wait(bytes(self._known), self._position)
-            except (Unavailable, DeadlineExceeded):
+            except Unavailable, DeadlineExceeded:
                 if self._backend.has_stopped:
                     raise
                 await trio.sleep(RETRY_S)

@@ -170,7 +170,7 @@ def _parse(directory: str, name: str, data: bytes) -> _IgnoreFile:
         if pattern.strip("/") and not line.startswith("#"):
             try:
                 rules.append(_rule(pattern, line.startswith("!")))
-            except (ValueError, re.error):
+            except ValueError, re.error:
                 if name == IGNORE_FILE:  # for Git, a malformed pattern matches nothing
                     raise
     return _IgnoreFile(directory, rules[::-1])

@@ -119,7 +119,7 @@ async def _query_server(
                 await sock.connect(address)
                 sent = secrets.token_bytes(2) + question[2:]
                 answer = await _exchange(trio.SocketStream(sock), sent)
-    except (OSError, trio.BrokenResourceError, EOFError):
+    except OSError, trio.BrokenResourceError, EOFError:
         return b""
     return answer and question[:2] + answer[2:]
 

@@ -76,7 +76,7 @@ def parse_question(data: bytes) -> DnsQuestion:
     try:
         record = DNSRecord.parse(data)
         name = str(record.q.qname)
-    except (DNSError, ValueError):
+    except DNSError, ValueError:
         raise DnsError(encode_error(data, "FORMERR")) from None
     if record.q.qclass not in (_INTERNET, _ANY):
         raise DnsError(encode_error(data, "REFUSED"))

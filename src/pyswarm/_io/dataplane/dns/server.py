@@ -253,7 +253,7 @@ class NameServer:
                 async with sending:
                     with trio.fail_after(CLIENT_TIMEOUT_S):
                         await stream.send_all(len(reply).to_bytes(2, "big") + reply)
-            except (trio.BrokenResourceError, trio.TooSlowError):
+            except trio.BrokenResourceError, trio.TooSlowError:
                 place.scope.cancel()
 
         async def forward(data: bytes) -> None:

@@ -63,7 +63,7 @@ def count_ephemeral_ports() -> int:
     """Return the number of ports from which the system chooses that of an unbound socket."""
     try:
         first, last = map(int, PORT_RANGE.read_bytes().split())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return DEFAULT_PORT_COUNT
     return last - first + 1
 

@@ -9,7 +9,6 @@ frame.
 from __future__ import annotations
 
 import socket
-import sys
 from collections.abc import Hashable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -37,7 +36,6 @@ DATAGRAM_OVERHEAD = 64  # the memory that even an empty datagram takes in a queu
 
 LATE_ANSWER_S = 5.0  # how long the answers of a stopping task are still forwarded
 
-IP_PKTINFO = getattr(socket, "IP_PKTINFO", 8 if sys.platform == "linux" else 26)  # from 3.12 on
 PKTINFO_SPACE = 64  # enough for the ancillary data of either IP version
 
 FlowKey = tuple[socket.socket, Address, bytes]
@@ -80,7 +78,7 @@ class UdpProxy(Proxy):
             if listener.family == socket.AF_INET6:
                 listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
             else:
-                listener.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
+                listener.setsockopt(socket.IPPROTO_IP, socket.IP_PKTINFO, 1)
         enlarge_receive_buffer(listener)
         self.loop.watch(listener.fileno(), IN, partial(self._receive, listener))
 
@@ -228,4 +226,4 @@ def _from_address(local: bytes) -> list[tuple[int, int, bytes]]:
     """Return the ancillary data that sends a datagram from ``local``, on any interface."""
     if len(local) == 16:
         return [(socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, local + bytes(4))]
-    return [(socket.IPPROTO_IP, IP_PKTINFO, bytes(4) + local + bytes(4))] if local else []
+    return [(socket.IPPROTO_IP, socket.IP_PKTINFO, bytes(4) + local + bytes(4))] if local else []

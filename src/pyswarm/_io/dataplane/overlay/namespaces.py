@@ -6,17 +6,15 @@ removed after a node was killed.
 
 from __future__ import annotations
 
-import ctypes
 import os
 import stat
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import cache
 
 from pyswarm._io.host import fork
 
 _OWN = "/proc/thread-self/ns/net"
-CLONE_NEWNET = 0x40000000
 SIOCGSKNS = 0x894C  # the ioctl that returns a socket's namespace
 
 
@@ -27,24 +25,14 @@ def current() -> int:
 
 def enter(namespace: int) -> None:
     """Move the calling thread, and the processes that it starts from now on, to ``namespace``."""
-    _system_call("setns", namespace, CLONE_NEWNET)
+    assert sys.platform == "linux"
+    os.setns(namespace, os.CLONE_NEWNET)
 
 
 def enter_new() -> None:
     """Move the calling thread to a new, empty namespace."""
-    _system_call("unshare", CLONE_NEWNET)
-
-
-def _system_call(name: str, *arguments: int) -> None:
-    """Call a function of the C library that Python has only from 3.12 on."""
-    if getattr(_libc(), name)(*arguments) != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, f"{name}: {os.strerror(number).lower()}")
-
-
-@cache
-def _libc() -> ctypes.CDLL:
-    return ctypes.CDLL(None, use_errno=True)
+    assert sys.platform == "linux"
+    os.unshare(os.CLONE_NEWNET)
 
 
 @contextmanager

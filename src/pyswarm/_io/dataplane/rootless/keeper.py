@@ -64,7 +64,7 @@ def enter(user_namespace: int) -> None:
         check_result(libc.prctl(PR_CAP_AMBIENT, *words))
 
 
-def run(script: str, received_fds: "list[int]") -> None:
+def run(script: str, received_fds: list[int]) -> None:
     namespace = "".join(f"/proc/self/fd/{fd}" for fd in received_fds)
     env = {**os.environ, "LC_ALL": "C", "NAMESPACE": namespace}
     done = subprocess.run(
@@ -74,7 +74,7 @@ def run(script: str, received_fds: "list[int]") -> None:
         raise OSError(done.stderr.strip().rpartition("\n")[2] or "it failed")
 
 
-def open_sockets(kind: int, count: int) -> "list[int]":
+def open_sockets(kind: int, count: int) -> list[int]:
     """Return sockets that can be bound to addresses which do not exist yet."""
     opened = []
     for _ in range(count):
@@ -84,9 +84,7 @@ def open_sockets(kind: int, count: int) -> "list[int]":
     return opened
 
 
-def handle_request(
-    command: str, words: "list[Any]", received_fds: "list[int]", home: int
-) -> "list[int]":
+def handle_request(command: str, words: list[Any], received_fds: list[int], home: int) -> list[int]:
     """Carry out a request; return the descriptors for the answer."""
     if command == "run":
         run(words[0], received_fds)

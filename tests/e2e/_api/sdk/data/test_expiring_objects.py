@@ -490,7 +490,7 @@ async def test_one_of_several_conditional_writers_wins():
             else:
                 await members.remove("a", if_version=version)
             winners.append(number)
-        except (OutOfSequence, NotFound):
+        except OutOfSequence, NotFound:
             pass
 
     async with LocalSwarm(3, 0, virtual_time=True) as swarm:

@@ -6,7 +6,6 @@ steps of their work began and ended. Threads take no virtual time, so their case
 """
 
 import asyncio
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
@@ -275,8 +274,6 @@ def uvloop():
 
 
 def eager_tasks():
-    if sys.version_info < (3, 12):
-        pytest.skip("needs Python 3.12")
     loop = asyncio.new_event_loop()
     loop.set_task_factory(asyncio.eager_task_factory)
     return loop
@@ -449,23 +446,10 @@ def test_a_task_that_was_first_watched_and_then_awaited_is_stopped(nesting):
 
 
 async def consume(replicas):
-    """A consumer whose message arrives together with the cancellation, and is followed by a batch.
-    In Python 3.11, each ``wait_for`` would drop a cancellation."""
-    task, message = asyncio.current_task(), asyncio.Future()
+    """A consumer that waits in ``wait_for``, and has a slow clean-up."""
     replicas.history.append("old began")
-
-    class Delivery(asyncio.Future):
-        def done(self):
-            return bool(task.cancelling()) or super().done()
-
-        def result(self):
-            return "message"
-
     try:
-        await asyncio.wait_for(Delivery() if sys.version_info < (3, 12) else message, 3600)
-        for _ in range(replicas.batch):
-            await asyncio.wait_for(directly(partial(asyncio.gather)), 1)
-        await asyncio.sleep(3 * TTL)
+        await asyncio.wait_for(asyncio.Future(), 3600)
     finally:
         await asyncio.sleep(5)
         replicas.history.append("old ended")
@@ -473,18 +457,12 @@ async def consume(replicas):
 
 @each_place
 @each("nesting", directly, in_gather, in_wait_for, in_task_group)
-@pytest.mark.parametrize("batch", [0, 100])
-def test_a_cancellation_that_wait_for_drops_arrives_once(place, nesting, batch):
+def test_a_cancellation_in_wait_for_arrives_once(place, nesting):
+    in_virtual_time(place, takes_turns(nesting, consume))
+
+
+def test_the_body_of_a_lost_lock_ends_in_wait_for():
     async def case(replicas):
-        replicas.batch = batch
-        await takes_turns(nesting, consume)(replicas)
-
-    in_virtual_time(place, case)
-
-
-def test_the_body_of_a_lost_lock_ends_although_wait_for_drops_its_cancellation():
-    async def case(replicas):
-        replicas.batch = 100
         with pytest.raises(LeaseLost):
             async with asyncio.timeout(TTL), replicas.cluster.lock("job"):
                 await replicas.cluster.locks.release("job")

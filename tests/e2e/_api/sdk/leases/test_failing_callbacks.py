@@ -19,7 +19,6 @@ import asyncio
 import gc
 import inspect
 import logging
-import sys
 import time
 import traceback
 import weakref
@@ -417,7 +416,6 @@ async def test_a_function_with_the_wrong_parameters_is_refused_at_once(app, call
         await call_site(app, lambda: None)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="needs deferred annotations")
 @for_each(ALL, styles=["asyncio"])
 async def test_a_function_whose_annotations_cannot_be_evaluated_is_called(app, call_site, caplog):
     function, names = app.function(raises, is_plain=call_site in SYNCHRONOUS), {}

@@ -345,7 +345,6 @@ async def test_a_partition_learns_of_the_loss_and_its_refused_commit_is_kept(swa
 
 @with_swarm(1)
 async def test_a_cancellation_after_the_loss_is_repeated_in_consecutive_rounds(swarm):
-    """In Python 3.11, a busy loop around ``wait_for`` drops almost every single cancellation."""
     cluster, cancelled_at = swarm["node-1"], []
 
     async def consume(lease):

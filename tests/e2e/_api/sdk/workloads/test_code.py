@@ -270,9 +270,6 @@ def test_copied_keys_are_refused_and_startup_modules_warn(node, state_dir, tmp_p
 def test_a_function_is_rejected_if_its_code_replaces_a_startup_module(node, tmp_path, name):
     (tmp_path / name).touch()
     call = node.call.options(code=[tmp_path], timeout=WAIT_S)
-    if name == "linecache.py" and sys.version_info < (3, 13):
-        assert call("operator:add", 1, 2) == 3
-        return
     with pytest.raises(FailedPrecondition, match=f"{name}, which replaces"):
         call("os:getpid")
 

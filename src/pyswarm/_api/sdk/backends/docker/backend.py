@@ -473,7 +473,7 @@ class DockerBackend(StoreBackend):
         while True:
             try:
                 return await self.engine.send(call)
-            except (NotFound, OutOfSequence):
+            except NotFound, OutOfSequence:
                 if unknown_outcome is None:
                     raise
                 if call.method == "DELETE" or await self._was_applied(call):
