@@ -29,8 +29,9 @@ async def test_a_hanging_disk_is_reported_by_other_nodes(role, tmp_path, monkeyp
     monkeypatch.setattr(startup, "CHECK_EVERY_S", 0.02)
     monkeypatch.setattr(self_check, "REPORT_AFTER_S", 0.02)
     monkeypatch.setattr(writer, "INLINE_SECONDS", 0)
-    answers, write = threading.Event(), os.pwritev
-    monkeypatch.setattr(os, "pwritev", lambda *args: answers.wait(WAIT_S) and write(*args))
+    answers, name = threading.Event(), "pwritev" if hasattr(os, "RWF_DSYNC") else "pwrite"
+    write = getattr(os, name)
+    monkeypatch.setattr(os, name, lambda *args: answers.wait(WAIT_S) and write(*args))
     answers.set()
 
     async def is_reported(expected):

@@ -161,7 +161,8 @@ def test_a_web_application_survives_its_broken_workers() -> None:
                 try:
                     urlopen(f"{site}/0", timeout=60)
                 except HTTPError as error:
-                    assert error.code == 500
+                    with error:
+                        assert error.code == 500
             with urlopen(f"{site}/40", timeout=60) as answer:
                 assert answer.read().endswith(b": 25.0\n")
         finally:

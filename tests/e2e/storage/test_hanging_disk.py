@@ -17,14 +17,16 @@ from pyswarm.storage.writer import SyncEstimate
 state_dir, flag, *joining = sys.argv[1:]
 SyncEstimate.is_quick = lambda self, now: True  # whatever disk the test runs on
 
-def pwritev(*args, write=os.pwritev):
+NAME = "pwritev" if hasattr(os, "RWF_DSYNC") else "pwrite"
+
+def hanging(*args, write=getattr(os, NAME)):
     if os.path.exists(flag) and threading.current_thread().name != "pyswarm disk":
         os.write(1, b"hangs")
         while os.path.exists(flag):
             time.sleep(0.1)
     return write(*args)
 
-os.pwritev = pwritev
+setattr(os, NAME, hanging)
 
 async def main():
     options = {"state_dir": state_dir, "listen_addr": "127.0.0.1:0", "name": "frozen"}
@@ -46,7 +48,7 @@ async def report_of(cluster):
 
 
 @pytest.mark.long
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux syncs the log with pwritev")
+@pytest.mark.skipif(sys.platform != "linux", reason="the test was written for Linux's calls")
 @pytest.mark.parametrize("is_leader", [True, False])
 async def test_the_other_managers_go_on_and_report_it_until_the_write_ends(tmp_path, is_leader):
     flag, others, joining = tmp_path / "hangs", [], []

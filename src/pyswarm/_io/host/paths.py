@@ -143,9 +143,11 @@ def sync_data(fd: int) -> None:
 @contextmanager
 def as_private_file(content: bytes) -> Iterator[str]:
     """Return a path for ``content``, since ``ssl`` reads keys from files only. The file is in
-    memory if possible, and private in any case."""
-    if sys.platform == "linux" and hasattr(os, "memfd_create"):
-        descriptor = os.memfd_create("pyswarm", os.MFD_CLOEXEC)
+    memory on Linux, and private in any case."""
+    if sys.platform == "linux":
+        from pyswarm._io.host.system_calls import memfd_create  # most commands need no ctypes
+
+        descriptor = memfd_create(b"pyswarm")
         try:
             os.write(descriptor, content)
             yield f"/proc/self/fd/{descriptor}"

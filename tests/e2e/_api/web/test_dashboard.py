@@ -246,7 +246,8 @@ def test_dashboard_rejects_foreign_hosts_methods_and_paths() -> None:
                         assert "default-src 'none'" in answer.headers["Content-Security-Policy"]
                         return answer.status
                 except HTTPError as error:
-                    return error.code
+                    with error:
+                        return error.code
 
             async def ask(path: str, **options) -> int:
                 return await trio.to_thread.run_sync(lambda: status(path, **options))
@@ -290,7 +291,8 @@ async def test_on_loopback_only_metrics_need_no_token_and_it_survives_a_restart(
             with urlopen(url, timeout=30) as answer:
                 return answer.status
         except HTTPError as error:
-            return error.code
+            with error:
+                return error.code
 
     tokens = []
     for name in "one", "one", "other":
@@ -331,7 +333,8 @@ def test_non_loopback_dashboard_requires_tls_and_a_token() -> None:
                 try:
                     return urlopen(url, timeout=30, context=trusting).status
                 except HTTPError as error:
-                    return error.code
+                    with error:
+                        return error.code
 
             assert await trio.to_thread.run_sync(status, "") == 404
             assert await trio.to_thread.run_sync(status, "metrics") == 404

@@ -305,7 +305,7 @@ def test_clients_leave_most_of_the_reserve_of_files_to_the_node(port, monkeypatc
 def test_an_answer_comes_from_the_address_that_the_client_has_used():
     with socket.socket(type=socket.SOCK_DGRAM) as port, socket.socket(type=port.type) as client:
         port.bind(("0.0.0.0", 0))
-        port.setsockopt(socket.IPPROTO_IP, udp_proxy.IP_PKTINFO, 1)
+        port.setsockopt(socket.IPPROTO_IP, socket.IP_PKTINFO, 1)
         client.settimeout(WAIT_S)
         client.connect(("127.0.0.2", port.getsockname()[1]))
         client.send(b"question")

@@ -26,7 +26,7 @@ from pyswarm.errors import InvalidArgument
 if TYPE_CHECKING:
     from pyswarm import Cluster
 
-SWITCHES = ("elastic", "force_new_cluster", "own_process", "own_thread", "shared", "tune_gc")
+SWITCHES = ("force_new_cluster", "own_process", "own_thread", "shared", "tune_gc")
 
 
 def start_node(constructor: str, parameters: Mapping[str, Any]) -> Startable[Cluster]:

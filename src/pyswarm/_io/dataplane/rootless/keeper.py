@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 CLONE_NEWNET, CLONE_NEWUSER = 0x40000000, 0x10000000
 CAPABILITIES_V3, PR_CAP_AMBIENT, PR_CAP_AMBIENT_RAISE = 0x20080522, 47, 2
 IP_FREEBIND = 15
+PIDFD_SEND_SIGNAL = 424  # conda's builds of Python lack its wrapper
 PACKET_BYTES_MAX = 1 << 17
 OWN_NAMESPACE = "/proc/self/ns/net"
 
@@ -118,10 +119,7 @@ def serve(connection: socket.socket) -> None:
         for descriptor in (*received_fds, *opened):
             os.close(descriptor)
     for process in guarded:
-        try:
-            signal.pidfd_send_signal(process, signal.SIGKILL)  # type: ignore[attr-defined, unused-ignore]
-        except OSError:
-            pass  # the process has ended
+        libc.syscall(PIDFD_SEND_SIGNAL, process, signal.SIGKILL, None, 0)  # fails if it has ended
 
 
 if __name__ == "__main__":

@@ -24,7 +24,7 @@ from functools import cache
 from threading import Lock
 
 from pyswarm._io.clock import monotonic
-from pyswarm._io.host import fork
+from pyswarm._io.host import fork, system_calls
 from pyswarm._io.host.interpreter import Interpreter, find_interpreter, host_environment
 from pyswarm._io.host.open_files import restore_limit
 from pyswarm._io.host.programs import run_program, source
@@ -388,7 +388,7 @@ class UserNamespace:
             start_new_session=True,
         )
         self._processes.append(stack)
-        guarded = os.pidfd_open(stack.pid)  # type: ignore[attr-defined, unused-ignore]
+        guarded = system_calls.pidfd_open(stack.pid)
         try:
             self._request(["guard"], guarded)
         finally:

@@ -177,9 +177,9 @@ async def test_a_queued_run_gets_a_rotated_secret():
     assert exit_codes == [0]
 
 
-async def test_the_removed_keyword_names_its_replacement():
+async def test_the_removed_keyword_names_its_remedy():
     async with job_swarm() as jobs:
-        with pytest.raises(UnknownKeyword, match="force=True"):
+        with pytest.raises(UnknownKeyword, match="Leave it out"):
             await (await jobs.submit()).update(rerun=False)
 
 
