@@ -18,6 +18,7 @@ import attrs
 from pyswarm._core.node import RecoveredLog
 from pyswarm._core.node.members.membership import member_context
 from pyswarm._io.clock import loop_entropy
+from pyswarm._io.host.paths import exists
 from pyswarm._runtime.backups.backup import MANIFEST_FILE
 from pyswarm._runtime.node_disk import Disk, RecoveredState
 from pyswarm.errors import FailedPrecondition, InvalidArgument
@@ -53,7 +54,7 @@ def check_not_backup(state_dir: object) -> None:
     if not isinstance(state_dir, (str, os.PathLike)):
         return
     with read_errors():
-        is_backup = (Path(state_dir) / MANIFEST_FILE).exists()
+        is_backup = exists(Path(state_dir) / MANIFEST_FILE)
     if is_backup:
         raise FailedPrecondition(
             f"{os.fspath(state_dir)} is a backup",

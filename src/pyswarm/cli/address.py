@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from pyswarm._api.daemon.paths import CONTROL as SOCKET, LOCK, api_socket, control_socket
+from pyswarm._io.host.paths import is_socket
 from pyswarm._io.host.platforms import require_unix
 from pyswarm._io.net.addresses import is_swarm_url
 from pyswarm.cli.output import logs_as_warnings
@@ -125,7 +126,7 @@ def _socket_of(state_dir: str) -> Path:
     """Return the control socket of a state directory. Raises ``Unavailable`` if there is none."""
     require_unix("reaching a daemon through its state directory")
     path = control_socket(Path(state_dir))
-    if not path.is_socket():
+    if not is_socket(path):
         is_default = state_dir == str(default_state_dir())
         start = "pyswarm daemon" + ("" if is_default else f" --state-dir {shlex.quote(state_dir)}")
         remedy = f"run `{start}` in another terminal"
@@ -233,7 +234,7 @@ def chosen_engine() -> EngineAddress:
     if _is_state_dir(address):
         return find_engine(f"unix://{api_socket(_socket_of(address).absolute())}")
     daemon_api_socket = api_socket(Path(address.removeprefix("unix://") or ".").absolute())
-    return find_engine(f"unix://{daemon_api_socket}" if daemon_api_socket.is_socket() else address)
+    return find_engine(f"unix://{daemon_api_socket}" if is_socket(daemon_api_socket) else address)
 
 
 @contextmanager
@@ -245,8 +246,8 @@ def connected_daemon() -> Iterator[Daemon]:
     if address == "docker":
         raise click.UsageError("this command manages a pyswarm daemon, not a Docker engine")
     is_missing_socket = address.endswith(".sock") and not os.path.exists(address)
-    is_socket = "://" in address or Path(address).is_socket() or is_missing_socket
-    url = address if is_socket else _socket_of(address)
+    names_socket = "://" in address or is_socket(Path(address)) or is_missing_socket
+    url = address if names_socket else _socket_of(address)
     with ExitStack() as stack:
         stack.enter_context(WaitNotices(f"an answer from {address}").running())
         try:

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import click
 
 from pyswarm import __version__
+from pyswarm._io.host.paths import is_dir, is_socket
 from pyswarm._io.host.platforms import require_unix
 from pyswarm._io.net.addresses import is_swarm_url
 from pyswarm.cli.address import ON, STALE, TYPED_ADDRESS, connected, default_state_dir
@@ -405,14 +406,14 @@ def _back_up(source: Path, target: Path, stale: bool) -> Backup:
     from pyswarm._api.daemon.paths import control_socket
     from pyswarm._runtime.backups.backup import copy_stopped
 
-    control = control_socket(source) if source.is_dir() else source
-    if not control.is_socket():
+    control = control_socket(source) if is_dir(source) else source
+    if not is_socket(control):
         return copy_stopped(source, target, time.time())
     with ExitStack() as stack:
         try:
             cluster = stack.enter_context(connected(f"unix://{control.absolute()}", write=True))
         except Unavailable:
-            if not source.is_dir():
+            if not is_dir(source):
                 raise  # a socket in a directory may be left from a killed process
         else:
             return cluster.backup(target, stale=stale)

@@ -16,6 +16,7 @@ import attrs
 
 from pyswarm._core.agent import TaskContext
 from pyswarm._io.host import private_paths
+from pyswarm._io.host.paths import is_socket
 from pyswarm.model.objects import Task
 from pyswarm.model.specs import Mount
 from pyswarm.model.states import MountType
@@ -83,4 +84,4 @@ async def _redirect_mounts(mounts: tuple[Mount, ...]) -> tuple[Mount, ...]:
 
 
 def _is_own_socket(path: str) -> bool:
-    return os.path.realpath(path) in private_paths.registered() and Path(path).is_socket()
+    return os.path.realpath(path) in private_paths.registered() and is_socket(Path(path))

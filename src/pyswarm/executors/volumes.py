@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any
 from weakref import WeakValueDictionary
 
-from pyswarm._io.host.paths import make_directory, sync_name
+from pyswarm._io.host.paths import exists, is_dir, make_directory, sync_name
 from pyswarm._io.host.temporary import remove_tree
 from pyswarm.errors import FailedPrecondition, InvalidArgument, NotFound, TaskRejected
 from pyswarm.executors.credentials import User
@@ -73,7 +73,7 @@ class Volumes:
         if problem := options_error(options.driver_options):
             raise TaskRejected(f"create {name}: {problem}")
         with _locks.setdefault(self._root / name, threading.Lock()):
-            if not (self._root / name / "data").is_dir():
+            if not is_dir(self._root / name / "data"):
                 self._make(name, options)
         volume = self.get(name)
         reject_other_options(volume, options)
@@ -139,15 +139,15 @@ class Volumes:
         """Raise :class:`TaskRejected` unless the path exists, and lies inside the volume."""
         data = Path(volume.path)
         path = (data / subpath.lstrip("/")).resolve()
-        if not path.is_relative_to(data.resolve()) or not path.exists():
+        if not path.is_relative_to(data.resolve()) or not exists(path):
             where = f"cannot access path {subpath} in volume {volume.name}"
             raise TaskRejected(f"{where}: no such directory")
 
     def all(self) -> list[Volume]:
         """Return all volumes by name."""
-        if not self._root.is_dir():
+        if not is_dir(self._root):
             return []
-        names = sorted(path.name for path in self._root.iterdir() if (path / "data").is_dir())
+        names = sorted(path.name for path in self._root.iterdir() if is_dir(path / "data"))
         return [self.get(name) for name in names]
 
     def get(self, name: str) -> Volume:
@@ -182,7 +182,7 @@ class Volumes:
         """Remove a volume. Raises ``NotFound``, and ``FailedPrecondition`` while a task uses it."""
         if not _NAME.fullmatch(name):
             raise InvalidArgument(f"invalid volume name: {name}")
-        if not (self._is_marked(name) or (self._root / name / "data").is_dir()):
+        if not (self._is_marked(name) or is_dir(self._root / name / "data")):
             raise NotFound(f"get {name}: no such volume")
         if name in in_use:
             raise FailedPrecondition(f"remove {name}: volume is in use")
@@ -214,7 +214,7 @@ class Volumes:
 
     def remove_anonymous(self, is_owner_selected: Callable[[str], bool]) -> None:
         """Remove the volumes that unnamed mounts created, for the tasks whose ids are selected."""
-        for path in self._root.iterdir() if self._root.is_dir() else ():
+        for path in self._root.iterdir() if is_dir(self._root) else ():
             match = _ANONYMOUS.fullmatch(path.name)
             if match and is_owner_selected(match[1]):
                 remove_tree(path)

@@ -16,7 +16,7 @@ from typing import IO, TypeAlias, TypeVar
 
 import trio
 
-from pyswarm._io.host.paths import make_directory, sync_data, sync_directory
+from pyswarm._io.host.paths import is_dir, is_file, make_directory, sync_data, sync_directory
 from pyswarm._io.host.temporary import remove_tree
 from pyswarm._io.loops.thread import in_thread
 
@@ -87,7 +87,7 @@ class TreeReader:
             if (path := self._unfinished or next(self._paths, None)) is None:
                 break
             data = None
-            if not path.is_dir():
+            if not is_dir(path):
                 with path.open("rb") as file:
                     file.seek(self._offset)
                     data = file.read(size)
@@ -100,10 +100,10 @@ class TreeReader:
 def _walk(directory: Path) -> Iterator[Path]:
     for name in sorted(os.listdir(directory)):
         path = directory / name
-        if path.is_symlink() or not (path.is_file() or path.is_dir()):
+        if path.is_symlink() or not (is_file(path) or is_dir(path)):
             raise ValueError(f"{name!r} in the copy must be a regular file or a directory")
         yield path
-        if path.is_dir():
+        if is_dir(path):
             yield from _walk(path)
 
 

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Generic, TypeAlias, TypeVar
 
 from pyswarm._base.arguments import check_function, check_type
+from pyswarm._io.host.paths import is_dir
 from pyswarm._io.host.platforms import require_unix
 from pyswarm._io.host.temporary import scratch_directory
 from pyswarm.errors import InvalidArgument, exception_text
@@ -222,7 +223,7 @@ def _take_image(directory: Path) -> Image:
             if path.is_symlink():
                 image[name] = os.path.relpath(path.parent / path.readlink(), path.parent)
             else:
-                image[name] = None if path.is_dir() else path.read_bytes()
+                image[name] = None if is_dir(path) else path.read_bytes()
     return image
 
 

@@ -12,7 +12,6 @@ from an old worker that was slow to start, and from a program that has simply ot
 from __future__ import annotations
 
 import hashlib
-import inspect
 import json
 import math
 import os
@@ -29,6 +28,7 @@ import attrs
 import trio
 
 from pyswarm._api.control import rendezvous
+from pyswarm._base.signatures import read_signature
 from pyswarm._io.host import procfs
 from pyswarm._io.host.recreatable import Recreatable
 from pyswarm._io.host.temporary import open_locked, unlock_file
@@ -217,7 +217,7 @@ def _describe(value: object, depth: int = 0) -> object:
         return describe((type(value), value._constructor_arguments()))
     arguments, fields = {}, getattr(type(value), "__dataclass_fields__", {})
     with suppress(TypeError, ValueError):  # a class in C may have no signature
-        for name in inspect.signature(type(value)).parameters:
+        for name in read_signature(type(value)).parameters:
             factory = getattr(fields.get(name), "default_factory", None)
             if getattr(factory, "__module__", None) in ("time", "uuid"):
                 continue  # a time or an id, which differs in each process

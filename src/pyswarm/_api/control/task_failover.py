@@ -18,6 +18,7 @@ from pyswarm._api.control.failover import Address, Failover, Replica
 from pyswarm._api.control.frames import IDLE_HEARTBEAT_S, BadFrame, Frames
 from pyswarm._api.control.rendezvous import SOCKET
 from pyswarm._io.host import fork
+from pyswarm._io.host.paths import is_socket
 from pyswarm._io.host.task_identity import ByteStream, NodeLink, TaskCredential, in_process
 from pyswarm._io.net.unix_sockets import connect_unix
 from pyswarm.errors import PeerUnreachable, Unavailable
@@ -53,7 +54,7 @@ class _SocketLink:
 
 def _has_socket(directory: Path) -> bool:
     try:
-        return (directory / SOCKET).is_socket()
+        return is_socket(directory / SOCKET)
     except PermissionError:
         return False
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyswarm._base.file_names import HOST_LOCK
+from pyswarm._io.host.paths import is_socket
 
 LOCK = HOST_LOCK
 """The file that a running daemon keeps locked."""
@@ -27,6 +28,6 @@ def control_socket(state_dir: Path) -> Path:
     """Return the path of the control socket of the daemon that uses ``state_dir``."""
     with suppress(OSError, ValueError):
         recorded = Path(os.fsdecode((state_dir / CONTROL_ADDRESS).read_bytes()))
-        if recorded.is_socket():
+        if is_socket(recorded):
             return recorded
     return state_dir / CONTROL

@@ -24,6 +24,7 @@ from pyswarm._api.daemon.host import Host, HostConfig, open_host
 from pyswarm._api.daemon.paths import CONTROL, CONTROL_ADDRESS, api_socket
 from pyswarm._io.failures.errorgroups import plain_errors
 from pyswarm._io.host import open_files, private_paths
+from pyswarm._io.host.paths import exists
 from pyswarm._io.net.listener import parse_address
 from pyswarm._io.net.tls_server import TlsFiles, verifying_context
 from pyswarm._io.observe import log_event
@@ -169,7 +170,7 @@ async def _serve_dashboard(
 
     web_options = options(config.web, certificate=config.web_certificate)
     file = config.host.state_dir / DASHBOARD_URL_FILE
-    if file.exists():  # keep links and scrapes valid
+    if exists(file):  # keep links and scrapes valid
         web_options = attrs.evolve(
             web_options, token=file.read_text().rstrip("/\n").rpartition("/")[2]
         )

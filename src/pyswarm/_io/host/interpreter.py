@@ -26,8 +26,8 @@ LIBRARY_PATHS = ("LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH", "DYLD_FRAMEWORK_PATH")
 
 PYTHON_NAME = re.compile(r"(python|pypy)[\d.]*[dtw]*(\.exe)?", re.IGNORECASE)
 KEYWORD_HINT = (
-    'name an interpreter with the keyword python, as in Cluster.init(python="/usr/bin/python3") '
-    'or ProcessExecutor(python="/usr/bin/python3")'
+    'name Python 3.15 or later with the keyword python, as in Cluster.init(python="python3.15") '
+    'or ProcessExecutor(python="python3.15")'
 )
 
 _FLAGS = {

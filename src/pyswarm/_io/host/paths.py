@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import os
+import stat
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -19,6 +20,36 @@ from pyswarm.errors import InvalidArgument
 
 SOCKET_PATH_BYTES_MAX = 103  # `sun_path` holds 104 bytes on macOS and 108 on Linux, with a NUL
 PARENT_MODE = 0o755
+INVALID_ON_WINDOWS = (21, 123, 1921)  # no such drive, an invalid name, or a broken link
+
+
+def _mode(path: Path) -> int:
+    """Return the mode of a file, or 0 if there is none. ``Path.exists`` and its like also answer
+    False for a failing disk or a missing permission, which must not pass for missing data."""
+    try:
+        return path.stat().st_mode
+    except FileNotFoundError, NotADirectoryError, ValueError:
+        return 0
+    except OSError as error:
+        if error.errno == errno.ELOOP or getattr(error, "winerror", 0) in INVALID_ON_WINDOWS:
+            return 0
+        raise
+
+
+def exists(path: Path) -> bool:
+    return _mode(path) != 0
+
+
+def is_file(path: Path) -> bool:
+    return stat.S_ISREG(_mode(path))
+
+
+def is_dir(path: Path) -> bool:
+    return stat.S_ISDIR(_mode(path))
+
+
+def is_socket(path: Path) -> bool:
+    return stat.S_ISSOCK(_mode(path))
 
 
 def checked_path(path: str | os.PathLike[str], argument_name: str) -> Path:
@@ -70,15 +101,15 @@ def absolute_url(url: str | os.PathLike[str]) -> str | os.PathLike[str]:
         return Path(absolute_socket_path(url, "the socket"))
     text = trimmed(url) if isinstance(url, str) else ""
     path = text.removeprefix("unix://")
-    if not path or "://" in path or not ("/" in text or is_socket(path)):
+    if not path or "://" in path or not ("/" in text or is_visible_socket(path)):
         return url
     return text.removesuffix(path) + absolute_socket_path(path, "the socket")
 
 
-def is_socket(path: str | Path) -> bool:
+def is_visible_socket(path: str | Path) -> bool:
     """Return whether ``path`` is a socket that this user can see."""
     try:
-        return Path(path).is_socket()
+        return is_socket(Path(path))
     except OSError:
         return False
 
@@ -87,14 +118,14 @@ def make_directory(path: Path, mode: int = 0o700, *, sync: bool = False) -> None
     """Create ``path`` with exactly this mode, and its missing parents with mode 0755. Existing
     directories are left as they are. With ``sync``, the new directories survive a power failure.
     Raises ``OSError``."""
-    if path.is_dir():
+    if is_dir(path):
         return
-    if not path.parent.exists():
+    if not exists(path.parent):
         make_directory(path.parent, PARENT_MODE, sync=sync)
     try:
         path.mkdir(mode)
     except FileExistsError:
-        if not path.is_dir():
+        if not is_dir(path):
             raise
     else:
         with suppress(OSError):  # some file systems have no modes

@@ -15,6 +15,7 @@ from typing import Protocol
 
 import attrs
 
+from pyswarm._io.host.paths import exists
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.settings.references import SECRETS_ROOT
 
@@ -67,7 +68,7 @@ def own_credential() -> TaskCredential:
     """Return the credential of the task that calls this. Raises ``FailedPrecondition``."""
     data, directory = current_file.get(), os.environ.get("PYSWARM_SECRETS_DIR")
     is_task = data is not None or "PYSWARM_TASK_ID" in os.environ
-    if data is None and directory and (path := Path(directory, FILE_NAME)).exists():
+    if data is None and directory and exists(path := Path(directory, FILE_NAME)):
         data = path.read_bytes()
     if not data:
         reason = "this task's service has no grants" if is_task else "this program is not a task"

@@ -12,6 +12,7 @@ import trio
 
 from pyswarm._io.failures.errorgroups import cause_of
 from pyswarm._io.net.httpclient import HttpReply, exchange
+from pyswarm._io.net.pem_files import system_context
 from pyswarm._io.net.proxies import authorization, port_of
 from pyswarm._io.net.resolver import LookupFailed, connect_any, resolve
 from pyswarm.errors import Unavailable
@@ -57,7 +58,7 @@ async def _connect(
 async def _start_tls(
     plain: trio.abc.Stream, parts: SplitResult, tls: ssl.SSLContext | None
 ) -> trio.abc.Stream:
-    context = tls or ssl.create_default_context()
+    context = tls or system_context()
     stream = trio.SSLStream(plain, context, server_hostname=parts.hostname, https_compatible=True)
     try:
         await stream.do_handshake()

@@ -9,6 +9,14 @@ from pyswarm._base.text_files import as_pem
 from pyswarm._io.host.paths import as_private_file
 
 
+def system_context() -> ssl.SSLContext:
+    """Return a client context that trusts the system's CAs."""
+    context = ssl.create_default_context()
+    # Python requires a CA to state its key usage, which Docker's documented recipe omits.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return context
+
+
 def load_authorities(context: ssl.SSLContext, file: str | Path) -> None:
     """Make ``context`` trust the certificates in ``file``."""
     with as_private_file(_read(file)) as path:

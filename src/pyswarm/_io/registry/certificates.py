@@ -6,7 +6,7 @@ import os
 import ssl
 from pathlib import Path
 
-from pyswarm._io.net.pem_files import load_authorities, load_identity
+from pyswarm._io.net.pem_files import load_authorities, load_identity, system_context
 from pyswarm.errors import FailedPrecondition
 
 SYSTEM_DIRECTORY = Path("/etc/docker/certs.d")
@@ -24,9 +24,7 @@ def registry_context(host: str) -> ssl.SSLContext | None:
     files = [file for directory in directories for file in _certificates_in(directory)]
     if not files:
         return None
-    context = ssl.create_default_context()
-    # Python requires a CA to state its key usage, which Docker's documented recipe omits.
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context = system_context()
     for file in files:
         try:
             if file.suffix == ".crt":

@@ -24,7 +24,7 @@ import attrs
 
 from pyswarm._core.node import NodeRecord
 from pyswarm._core.node.base.record import RECORD
-from pyswarm._io.host.paths import checked_path
+from pyswarm._io.host.paths import checked_path, exists, is_file
 from pyswarm._io.host.temporary import unlock_file
 from pyswarm._runtime.backups.backup_info import Backup as Backup
 from pyswarm._runtime.tls.keyfiles import DIRECTORY as CERTIFICATES
@@ -115,7 +115,7 @@ def copy_stopped(state_dir: Path, target: Path, now: float) -> Backup:
     state_dir = checked_path(state_dir, "state_dir")
     target = backup_target(target)
     with read_errors():
-        if not (state_dir / "raft" / "manifest").exists():
+        if not exists(state_dir / "raft" / "manifest"):
             raise FailedPrecondition(f"{state_dir} holds no manager")
         lock = lock_file(state_dir / LOCK)
     try:
@@ -135,7 +135,7 @@ def verify(path: Path) -> Backup:
     with read_errors():
         for name, (size, digest) in backup.files.items():
             file = backup.path / name
-            if not file.is_file():
+            if not is_file(file):
                 raise DamagedBackup(f"{name} is missing in the backup", details={"file": name})
             if (file.stat().st_size, _digest(file)) != (size, digest):
                 raise DamagedBackup(f"{name} is damaged in the backup", details={"file": name})
@@ -198,7 +198,7 @@ def _state_files(directory: Path) -> list[Path]:
     names = [directory / "keys", directory / "state"]
     for folder in filter(Path.is_dir, (directory / "raft", directory / CERTIFICATES)):
         names += sorted(node_files(SystemFiles(), folder))
-    return [path for path in names if path.is_file() and path.suffix != ".tmp"]
+    return [path for path in names if is_file(path) and path.suffix != ".tmp"]
 
 
 def _write_manifest(

@@ -15,6 +15,7 @@ from pyswarm._core.node.formation import has_data
 from pyswarm._core.node.snapshots import replay_log
 from pyswarm._core.store import Store
 from pyswarm._io.clock import SystemClock
+from pyswarm._io.host.paths import is_dir
 from pyswarm._io.host.temporary import scratch_directory
 from pyswarm._io.net.addresses import HostPort, bind_tcp
 from pyswarm._io.net.shared_secret import NEW_SECRET
@@ -66,7 +67,7 @@ async def read_single_state(
 ) -> Restored:
     """Return the state in a backup directory. Opening a directory may repair it, so this reads a
     temporary copy, on the file system of ``target`` if there is one."""
-    parent = target and next(path for path in target.parents if path.is_dir())
+    parent = target and next(path for path in target.parents if is_dir(path))
     with disk_errors("the state directory"), scratch_directory(parent) as copy:
         copy_files(source, copy)
         disk, recovered = open_disk(copy, unlock_key=unlock_key)

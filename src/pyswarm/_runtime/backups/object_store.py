@@ -34,7 +34,7 @@ from pyswarm._core.backups.requests import (
     TimeLimits,
 )
 from pyswarm._io.failures.errorgroups import plain_errors
-from pyswarm._io.host.paths import checked_path
+from pyswarm._io.host.paths import checked_path, exists
 from pyswarm._io.host.platforms import require_unix
 from pyswarm._io.net.shared_secret import NEW_SECRET, derive_keys
 from pyswarm._runtime.backups.backup import MANIFEST_FILE
@@ -138,21 +138,21 @@ class DirectoryStore:
         that one and the later ones do not expire. Without that record there is no result, since a
         writer would remove the snapshot as a leftover."""
 
-        def exists(sequence: int) -> bool:
+        def is_stored(sequence: int) -> bool:
             on_progress()
-            return sequence > 0 and (self._path / record_name(sequence)).exists()
+            return sequence > 0 and exists(self._path / record_name(sequence))
 
         newest = 0
         for page in self.list(SNAPSHOTS, "", inf):
             on_progress()
             newest = max([newest, *(sequence_of(name) or 0 for name in page)])
-        if not exists(newest):
+        if not is_stored(newest):
             return []
         for bit in reversed(range(32)):
-            if exists(newest + 2**bit):
+            if is_stored(newest + 2**bit):
                 newest += 2**bit
         nearby = range(newest + GUESSED_RANGE, newest - GUESSED_RANGE, -1)
-        return [record_name(sequence) for sequence in nearby if exists(sequence)]
+        return [record_name(sequence) for sequence in nearby if is_stored(sequence)]
 
     def delete(self, names: Sequence[str], limit_s: float) -> None:
         for name in names:

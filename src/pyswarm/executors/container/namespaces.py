@@ -42,6 +42,7 @@ from pyswarm._io.docker_client.engine import (
     streamed_error,
 )
 from pyswarm._io.host.code_archive import Entry, write_archive
+from pyswarm._io.host.paths import is_file
 from pyswarm.executors.container.mutations import create, delete, shield_request
 from pyswarm.executors.container.networks import (
     Endpoints,
@@ -270,7 +271,7 @@ def read_network_file(details: Mapping[str, Any], key: str) -> str:
     """Read the file at a container's ``HostsPath`` or ``ResolvConfPath``; "" if that fails."""
     try:
         path = Path(details.get(key) or "")
-        is_usable = path.is_file() and path.stat().st_size <= FILE_BYTES_MAX
+        is_usable = is_file(path) and path.stat().st_size <= FILE_BYTES_MAX
         return path.read_text(errors="surrogateescape") if is_usable else ""
     except OSError:
         return ""

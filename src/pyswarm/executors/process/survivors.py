@@ -29,7 +29,7 @@ from pyswarm._core.agent.abilities import AdoptedTask
 from pyswarm._core.agent.context import task_context
 from pyswarm._io.clock import monotonic
 from pyswarm._io.host import fork
-from pyswarm._io.host.paths import make_directory
+from pyswarm._io.host.paths import exists, make_directory
 from pyswarm._io.host.process_table import kill_rest
 from pyswarm._io.host.temporary import remove_tree
 from pyswarm.executors.process.handover import OUTCOME, SOCKET, SUMMARY
@@ -114,7 +114,7 @@ def find_survivors(directories: Mapping[str, Path]) -> Survivors:
             survivors.running.append(_running_task(connection, greeting))
             continue
         connection.close()
-        if not (path / SOCKET).exists():
+        if not exists(path / SOCKET):
             remove_tree(path)
             survivors.unstarted.append(task_id)
             continue
@@ -123,7 +123,7 @@ def find_survivors(directories: Mapping[str, Path]) -> Survivors:
         except FileNotFoundError, ValueError:  # the host lost power
             survivors.lost.append(task_id)
             continue
-        if (path / OUTCOME).exists() and (outcome := (path / OUTCOME).read_bytes()):
+        if exists(path / OUTCOME) and (outcome := (path / OUTCOME).read_bytes()):
             survivors.ended.append((_ended_task(task_id, summary), outcome))
         else:
             kill_rest(NO_SESSION, f"{TASK_TOKEN_VARIABLE}={summary['mark']}")

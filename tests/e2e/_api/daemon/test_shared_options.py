@@ -46,6 +46,11 @@ class RateLimit:
     id: UUID = field(default_factory=uuid4)
 
 
+class Deferred:
+    def __init__(self, limit: OnlyForTypeCheckers):  # noqa: F821
+        self.limit = limit
+
+
 def capped(limit):
     return lambda spec: limit and None
 
@@ -96,6 +101,7 @@ async def test_only_the_nodes_user_can_open_its_sockets(tmp_path, own_process):
         lambda n: [Quota(n)],
         lambda n: [Audit(limit=n)],
         lambda n: [RateLimit([n])],
+        lambda n: [Deferred(n)],
         lambda n: [capped(n)],
         lambda n: [partial(capped, n)],
         lambda n: [Quota(n).__call__],

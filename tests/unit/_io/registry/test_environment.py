@@ -93,6 +93,9 @@ async def test_private_registry_behind_a_proxy_uses_dockers_certificates(
         image = ImageReference.parse(f"{HOST}/app")
         with pytest.raises(Unavailable, match="certificate verify failed"):
             await RegistryClient().resolve(image)
+        with monkeypatch.context() as system:  # this CA states no key usage
+            system.setenv("SSL_CERT_FILE", str(certificate))
+            assert await RegistryClient().resolve(image)
         (tmp_path / HOST).mkdir()
         shutil.copy(certificate, tmp_path / HOST / "ca.crt")
         assert (await RegistryClient().resolve(image)).platforms == (Platform("linux", "arm64"),)

@@ -18,6 +18,7 @@ from urllib.parse import unquote, urlsplit
 
 from pyswarm._api.sdk.workloads.code_exclusions import looks_secret
 from pyswarm._io.host.interpreter import import_path
+from pyswarm._io.host.paths import is_file
 
 METADATA_FILES = ("METADATA", "PKG-INFO", "WHEEL", "entry_points.txt", "top_level.txt")
 """The others differ between installations of one release, and ``direct_url.json`` can contain a
@@ -50,13 +51,13 @@ def distribution_files(path: str, name: str) -> Iterator[tuple[str, str]]:
     owners = [info for info in _metadata_directories(site) if _has_installed(info, name)]
     for info in owners:
         for row in csv.reader(_read(info / "RECORD").splitlines()):
-            if row and _is_companion(row[0], name) and (site / row[0]).is_file():
+            if row and _is_companion(row[0], name) and is_file(site / row[0]):
                 yield str(site / row[0]), row[0]
     for info in owners or _editable_owners(Path(path), name):
         if not owners or info.suffix == ".egg-info":
             yield from _editable_companions(info, Path(path))
         for file in METADATA_FILES:
-            if (info / file).is_file():
+            if is_file(info / file):
                 yield str(info / file), f"{info.name}/{file}"
 
 

@@ -13,6 +13,7 @@ from unicodedata import normalize
 
 import attrs
 
+from pyswarm._io.host.paths import exists
 from pyswarm.errors import InvalidArgument
 
 IGNORE_FILE, GIT_IGNORE_FILE = ".pyswarmignore", ".gitignore"
@@ -91,7 +92,7 @@ class IgnoreRules:
         """Return the rules that a directory inherits, from as far up as its repository's top. The
         caller has named it, so the rules that would leave it out as a whole do not count."""
         path = Path(item)
-        top = next((one for one in (path, *path.parents) if (one / ".git").exists()), None)
+        top = next((one for one in (path, *path.parents) if exists(one / ".git")), None)
         rules = cls(git=_excludes_of(top) if top else ())
         for parent in reversed(path.parents):
             if top is None or parent.is_relative_to(top):

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import stat
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
@@ -25,14 +24,12 @@ def current() -> int:
 
 def enter(namespace: int) -> None:
     """Move the calling thread, and the processes that it starts from now on, to ``namespace``."""
-    assert sys.platform == "linux"
-    os.setns(namespace, os.CLONE_NEWNET)
+    os.setns(namespace, os.CLONE_NEWNET)  # type: ignore[attr-defined, unused-ignore]
 
 
 def enter_new() -> None:
     """Move the calling thread to a new, empty namespace."""
-    assert sys.platform == "linux"
-    os.unshare(os.CLONE_NEWNET)
+    os.unshare(os.CLONE_NEWNET)  # type: ignore[attr-defined, unused-ignore]
 
 
 @contextmanager

@@ -22,6 +22,7 @@ from pyswarm._core.backups.founding import Restored
 from pyswarm._core.backups.policy import BackupPolicy, check_not_mangled
 from pyswarm._core.backups.reader import Reader
 from pyswarm._core.backups.requests import retrying
+from pyswarm._io.host.paths import exists, is_dir
 from pyswarm._io.host.platforms import require_unix
 from pyswarm._io.net.addresses import is_ip, split
 from pyswarm._io.observe import log_event
@@ -135,7 +136,7 @@ def is_continuous(source: Place) -> bool:
     """Return whether a source is a continuous backup, rather than a copy of a state directory."""
     if isinstance(source, BackupPolicy) or is_location(source):
         return True
-    return any(Path(source, folder).is_dir() for folder in (layout.LOG, layout.SNAPSHOTS))
+    return any(is_dir(Path(source, folder)) for folder in (layout.LOG, layout.SNAPSHOTS))
 
 
 async def restore_any(
@@ -212,7 +213,7 @@ async def _upload(
 
 
 def _taken_at(source: Path) -> datetime | None:
-    return _datetime(read_manifest(source).taken_at) if (source / MANIFEST_FILE).exists() else None
+    return _datetime(read_manifest(source).taken_at) if exists(source / MANIFEST_FILE) else None
 
 
 def _datetime(time: float) -> datetime:

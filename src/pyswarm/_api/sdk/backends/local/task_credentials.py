@@ -28,7 +28,7 @@ from pyswarm._api.control.rendezvous import SOCKET
 from pyswarm._core.agent import TaskContext, TaskFile
 from pyswarm._io.clock import simulated_clock
 from pyswarm._io.host import fork
-from pyswarm._io.host.paths import make_directory
+from pyswarm._io.host.paths import is_dir, make_directory
 from pyswarm._io.host.task_identity import (
     FILE_NAME,
     FILE_PATH,
@@ -83,7 +83,7 @@ class TaskCredentials:
         self._temporary: TemporaryDirectory | None = None
         self._root = node.disk.path and node.disk.path.absolute() / DIRECTORY
         self._connections = 0
-        if self._root is not None and self._root.is_dir():
+        if self._root is not None and is_dir(self._root):
             self._resume(self._root)
 
     def has(self, task_id: str) -> bool:
