@@ -14,8 +14,9 @@ LIBRARIES = frozenset({"attr", "attrs", "msgpack", "pyswarm"})
 
 LATE_IMPORTS = (
     *("pyswarm.runner.values", "pyswarm.runner.services", "pyswarm._io.host.signals"),
-    *("ast", "asyncio", "dataclasses", "enum", "inspect", "linecache", "re"),
-    *("signal", "threading", "tokenize", "traceback", "typing", "unicodedata", "warnings"),
+    *("_colorize", "annotationlib", "ast", "asyncio", "dataclasses", "enum", "inspect"),
+    *("linecache", "re", "signal", "threading", "tokenize", "traceback", "typing"),
+    *("unicodedata", "warnings"),
 )
 """What the runner and its libraries import while the function is loaded, or afterwards."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
@@ -38,8 +39,9 @@ def follow(page: Path, python: list[str], tmp_path: Path) -> None:
     text = page.read_text(encoding="utf-8").replace("8080", str(free_ports(1)[0]))
     typed = "\n".join(BLOCK.findall(text)) + "\n"
     command = [*python, "-m", "asyncio"]
+    env = os.environ | {"PYTHONSTARTUP": str(Path(__file__).with_name("prompt_on_a_pipe.py"))}
     done = subprocess.run(
-        command, input=typed, capture_output=True, text=True, cwd=tmp_path, timeout=300
+        command, input=typed, capture_output=True, text=True, cwd=tmp_path, env=env, timeout=300
     )
     assert "Traceback" not in done.stderr and "Error" not in done.stderr, done.stderr
     printed = re.sub(r"(>>>|\.\.\.) (import asyncio\n)?", "", done.stdout)

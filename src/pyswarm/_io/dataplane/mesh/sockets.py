@@ -38,7 +38,8 @@ _KEEPALIVE = [
     (getattr(socket, name), KEEPALIVE[name]) for name in KEEPALIVE if hasattr(socket, name)
 ]
 _LINGER = struct.Struct("ii")  # whether it is on, and its seconds
-_UNSENT = getattr(socket, "TCP_NOTSENT_LOWAT", None)
+# conda's builds of Python lack this constant.
+_UNSENT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
 _SO_NWRITE = 0x1024  # on macOS
 _TCP_INFO, _ESTABLISHED = 11, b"\1"  # on Linux
 _WINDOWS = struct.Struct("16xI60xI144xI")
