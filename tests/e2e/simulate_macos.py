@@ -84,6 +84,7 @@ def resemble():
     for module, names in LACKING.items():
         for name in names.split():
             vars(module).pop(name, None)
+    os.process_cpu_count = os.cpu_count  # as it is without sched_getaffinity
     fcntl.F_FULLFSYNC = fcntl.F_GETFD  # it does nothing here
     stat = os.stat
     os.stat = lambda path, **how: stat(checked(path), **how)

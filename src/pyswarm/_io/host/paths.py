@@ -75,7 +75,7 @@ def absolute_path(path: str | os.PathLike[str], argument_name: str) -> Path:
     except UnicodeEncodeError as error:
         raise InvalidArgument(
             f"{argument_name}: the path {text!r} cannot be encoded as {error.encoding}",
-            hint="use a UTF-8 locale, or set PYTHONUTF8=1",
+            hint="use a UTF-8 locale, or leave Python's UTF-8 mode on",
         ) from None
     except FileNotFoundError:
         raise InvalidArgument(

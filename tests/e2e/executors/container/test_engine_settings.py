@@ -141,7 +141,7 @@ def test_tasks_on_a_network_use_the_dns_settings_of_the_engine():
 def test_tasks_use_a_managed_plugin_once_it_is_enabled(tmp_path):
     (tmp_path / "rootfs/data").mkdir(parents=True)
     (tmp_path / "rootfs/p.py").write_text(PLUGIN)
-    shared = filter(os.path.exists, {"/usr", "/lib", "/lib64", sys.base_prefix})
+    shared = filter(os.path.exists, {"/usr", "/lib", "/lib64", os.path.realpath(sys.base_prefix)})
     types = ["docker.volumedriver/1.0", "docker.logdriver/1.0"]
     config = {
         "entrypoint": [os.path.realpath(sys.executable), "-I", "-B", "/p.py"],
