@@ -9,6 +9,8 @@ from pyswarm import CallableExecutor, Converged, Failed
 from pyswarm.errors import NotConverged, TaskRejected
 from pyswarm.testing import LocalSwarm
 
+pytestmark = pytest.mark.long  # the orchestrator's unit tests state the same rules quickly
+
 ON_WORKERS = {"image": "work", "constraints": ["node.role==worker"]}
 
 

@@ -11,6 +11,8 @@ from pyswarm import CallableExecutor, Converged, Failed, TaskState
 from pyswarm.errors import FailedPrecondition, NotFound, TaskFailed, TaskRejected
 from pyswarm.testing import LocalSwarm
 
+pytestmark = pytest.mark.long  # the orchestrator's unit tests state the same rules quickly
+
 BAD, PIECES = "node-1", 30
 OWN_FAULT = "read-only disk"
 REASONS = {
@@ -87,9 +89,7 @@ async def test_a_bad_node_costs_a_queue_no_index_and_is_blamed_only_for_its_own_
 
 
 @pytest.mark.parametrize("mode", ["replicated", "replicated-job"])
-@pytest.mark.parametrize(
-    ("count", "good"), [(6, 4), (6, 6), pytest.param(50, 50, marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize(("count", "good"), [(6, 4), (6, 6), (50, 50)])
 async def test_a_task_finds_the_only_node_with_its_image(count, good, mode):
     nodes = Nodes(count, all_but(count, good))
     async with nodes.swarm() as swarm:
