@@ -48,7 +48,7 @@ async def report_of(cluster):
 
 
 @pytest.mark.long
-@pytest.mark.skipif(sys.platform != "linux", reason="the test was written for Linux's calls")
+@pytest.mark.skipif(sys.platform != "linux", reason="it replaces the write calls of Linux")
 @pytest.mark.parametrize("is_leader", [True, False])
 async def test_the_other_managers_go_on_and_report_it_until_the_write_ends(tmp_path, is_leader):
     flag, others, joining = tmp_path / "hangs", [], []
