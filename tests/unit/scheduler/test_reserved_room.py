@@ -611,6 +611,19 @@ def test_a_slot_keeps_its_room_against_an_older_reservation(whole, fields):
     assert swarm.where("web") == "a"
 
 
+def test_a_task_takes_its_reserved_room_after_an_older_sibling_has_been_placed():
+    swarm = SchedulerHarness(a=2, b=2)
+    swarm.job("batch", 2, on="a")
+    swarm.add("web", 1, on="bb")
+    swarm.node("b", cpus=2, availability="pause")
+    swarm.update("web.1")
+    swarm.end("web.1")
+    swarm.update("web.2")
+    assert swarm.where("web") == "(a)(a)"
+    swarm.end("batch.1")
+    assert swarm.where("web") == "aa"
+
+
 @each_amount
 def test_a_smaller_successor_frees_the_rest_for_an_earlier_task(needs):
     swarm = SchedulerHarness(a=NODE)

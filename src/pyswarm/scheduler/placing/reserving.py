@@ -17,7 +17,13 @@ from typing import NamedTuple
 from pyswarm.model.objects import Task
 from pyswarm.model.rules.stored_texts import PREEMPTED_BY
 from pyswarm.scheduler.base.steps import Steps
-from pyswarm.scheduler.matching.group import TaskGroup, Turn, is_job, is_planned_successor
+from pyswarm.scheduler.matching.group import (
+    TaskGroup,
+    Turn,
+    is_job,
+    is_planned_successor,
+    queue_time,
+)
 from pyswarm.scheduler.matching.node import without
 from pyswarm.scheduler.matching.reservation import KEPT, Reservation
 from pyswarm.scheduler.matching.shape import Needs, Shape
@@ -473,6 +479,8 @@ class Reserving:
             self._agenda.repeat_pass()
 
     def note_owner(self, task: Task) -> None:
-        """Keep ``last_reserved`` at or behind a task that has a reservation."""
-        turn = self._state.waiting.turn_of(task)
+        """Keep ``last_reserved`` at or behind a task that has a reservation. Its group's turn
+        moves back as the older tasks leave, at most to the task's own time."""
+        rank, age, name, key = self._state.waiting.turn_of(task)
+        turn = rank, age if task.node_id else queue_time(task), name, key
         self.last_reserved = max(self.last_reserved or turn, turn)
