@@ -204,3 +204,27 @@ def test_a_started_cluster_keeps_trying_to_take_over(tmp_path: Path, monkeypatch
         first.close()
         assert [one.name for one in second.configs.list()] == ["before"]
     assert "shared.takeover-failed" in caplog.text
+
+
+POOL = """
+import multiprocessing, sys
+from pyswarm.blocking import Cluster
+
+options = dict(own_process=sys.argv[1] == "True", listen_addr="127.0.0.1:0")
+cluster = Cluster.open_or_init("state", shared=True, **options).start()
+
+def count_nodes(_):
+    return len(cluster.nodes.list())
+
+if __name__ == "__main__":
+    with multiprocessing.get_context("forkserver").Pool(1) as pool:
+        assert pool.map(count_nodes, [0]) == [1]
+    cluster.close()
+"""
+
+
+@pytest.mark.parametrize("own_process", [False, True])
+def test_the_workers_of_a_fork_server_share_the_node_in_its_place(tmp_path, own_process):
+    (tmp_path / "main.py").write_text(POOL)
+    command = [sys.executable, "main.py", str(own_process)]
+    subprocess.run(command, cwd=tmp_path, check=True, timeout=WAIT_S)

@@ -6,6 +6,7 @@ Each backend is imported only when it is chosen, so that a client does not load 
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from math import inf
@@ -21,12 +22,13 @@ from pyswarm._io.host.paths import absolute_path, absolute_url
 from pyswarm._io.host.platforms import require_unix
 from pyswarm._io.loops import SHUTDOWN_S, is_unattended
 from pyswarm._io.loops.startable import Startable
-from pyswarm.errors import InvalidArgument
+from pyswarm.errors import FailedPrecondition, InvalidArgument
 
 if TYPE_CHECKING:
     from pyswarm import Cluster
 
 SWITCHES = ("force_new_cluster", "own_process", "own_thread", "shared", "tune_gc")
+FORK_SERVER = "from multiprocessing.forkserver import main"  # a part of its command line
 
 
 def start_node(constructor: str, parameters: Mapping[str, Any]) -> Startable[Cluster]:
@@ -39,6 +41,12 @@ def start_node(constructor: str, parameters: Mapping[str, Any]) -> Startable[Clu
     cls, shared = arguments.pop("cls"), arguments.pop("shared", False)
     if shared:
         require_unix("shared=True")
+        # It would keep the node after the program's close(). Each worker then imports the script.
+        if FORK_SERVER in "".join(sys.orig_argv) and not sdk.server_pid():
+            raise FailedPrecondition(
+                "the fork server of multiprocessing cannot share a node",
+                hint='start the cluster under if __name__ == "__main__", or in the workers',
+            )
     if isinstance(arguments.get("state_dir"), str | os.PathLike):
         require_unix("a state directory")
     block: AbstractAsyncContextManager[Backend]
