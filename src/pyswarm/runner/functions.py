@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Coroutine
 from functools import reduce
 from importlib import import_module
-from types import ModuleType
+from types import LazyImportType, ModuleType
 
 TYPE_CHECKING = False  # importing ``typing`` would slow down every ``cluster.call``
 if TYPE_CHECKING:
@@ -31,12 +31,15 @@ def uses_trio(function: Callable[..., Any]) -> bool:
 
     function = inspect.unwrap(function)
     names = set(getattr(getattr(function, "__code__", None), "co_names", ()))
-    if not names & {"trio", "asyncio"} and "trio" in sys.modules:
+    has_trio = "trio" in sys.modules or any(name.startswith("trio") for name in sys.lazy_modules)
+    if has_trio and not names & {"trio", "asyncio"}:
         names = set(map(_package_of, getattr(function, "__globals__", {}).values()))
     return "trio" in names and "asyncio" not in names
 
 
 def _package_of(value: object) -> str:
+    if type(value) is LazyImportType:  # only its repr names the module without importing it
+        return repr(value).split("'")[1].partition(".")[0]
     module = value.__name__ if isinstance(value, ModuleType) else getattr(value, "__module__", "")
     return str(module).partition(".")[0]
 

@@ -130,7 +130,8 @@ def check_kind(kind: str) -> None:
     """Raise ``InvalidArgument`` unless an application may use this name for a kind."""
     if not isinstance(kind, str) or not _NAME.fullmatch(kind):
         raise InvalidArgument(
-            f"invalid name of a kind: {kind!r}; use 1 to 64 letters, digits, '_', '.' and '-'"
+            f"invalid name of a kind: {kind!r}; use 1 to 64 letters, digits, '_', '.' and '-'",
+            hint="define a subclass of this generic class" if "[" in str(kind) else "",
         )
     if kind.lower().startswith(RESERVED_PREFIX):
         raise InvalidArgument(

@@ -74,7 +74,7 @@ def evaluate(
     holder = SimpleNamespace(__annotations__={"hint": annotation})
     try:
         return typing.get_type_hints(holder, names, dict(local or {}))["hint"]
-    except NameError, AttributeError, SyntaxError:
+    except NameError, AttributeError, ImportError, SyntaxError:
         return Any
     except TypeError:  # Final and ClassVar are valid only in a class, and hold one type
         if not isinstance(annotation, str):
