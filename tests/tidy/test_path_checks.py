@@ -6,7 +6,7 @@ from pathlib import Path
 import pyswarm
 
 SOURCE = Path(pyswarm.__file__).parent
-CHECK = re.compile(r"\.(exists|is_file|is_dir|is_socket)\(\)")
+CHECK = re.compile(r"\.(exists|is_file|is_dir|is_socket)\(\)|[^`]Path\.(exists|is_[fds])")
 HARMLESS = {
     "_api/docker_server/hostinfo.py": "a file of the kernel",
     "executors/process/cgroups.py": "the same",

@@ -24,7 +24,7 @@ import attrs
 
 from pyswarm._core.node import NodeRecord
 from pyswarm._core.node.base.record import RECORD
-from pyswarm._io.host.paths import checked_path, exists, is_file
+from pyswarm._io.host.paths import checked_path, exists, is_dir, is_file
 from pyswarm._io.host.temporary import unlock_file
 from pyswarm._runtime.backups.backup_info import Backup as Backup
 from pyswarm._runtime.tls.keyfiles import DIRECTORY as CERTIFICATES
@@ -196,7 +196,7 @@ def _state_files(directory: Path) -> list[Path]:
     """Return the files that hold the keys, the node's records, the log and the certificate. Other
     contents, such as the directories of tasks and the user's own files, are left out."""
     names = [directory / "keys", directory / "state"]
-    for folder in filter(Path.is_dir, (directory / "raft", directory / CERTIFICATES)):
+    for folder in filter(is_dir, (directory / "raft", directory / CERTIFICATES)):
         names += sorted(node_files(SystemFiles(), folder))
     return [path for path in names if is_file(path) and path.suffix != ".tmp"]
 
