@@ -193,8 +193,7 @@ def _is_library(entry: str) -> bool:
 
 def _own_flags() -> list[str]:
     flags = [flag for name, flag in _FLAGS.items() for _ in range(getattr(sys.flags, name))]
-    options: dict[str, object] = {} if sys.flags.utf8_mode else {"utf8": 0}
-    options |= {"dev": True} if sys.flags.dev_mode else {}
+    options = {"dev": True} if sys.flags.dev_mode else {}
     for name, value in {**options, **sys._xoptions}.items():
         if name not in _REPORTING_OPTIONS:
             flags += ["-X", name if value is True else f"{name}={value}"]
