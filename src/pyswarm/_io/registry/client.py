@@ -16,7 +16,7 @@ import hashlib
 import json
 import ssl
 import time
-from base64 import b64encode, urlsafe_b64decode
+from base64 import b64encode
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
@@ -45,6 +45,7 @@ from pyswarm.errors import (
 )
 from pyswarm.model.images import HUB, ImageReference, ResolvedImage
 from pyswarm.model.resources import Platform
+from pyswarm.model.settings.auth import decode_header
 
 T = TypeVar("T")
 
@@ -94,8 +95,8 @@ class Credentials:
         if not header:
             return cls()
         try:
-            data = json.loads(urlsafe_b64decode(header + "=" * (-len(header) % 4)))
-            data = {key.lower(): value for key, value in data.items()}  # Go ignores their case
+            fields = decode_header(header).items()
+            data = {key.lower(): value for key, value in fields}  # Go ignores their case
             names = ("username", "password", "identitytoken", "registrytoken")
             return cls(*(str(data.get(name) or "") for name in names))
         except ValueError, AttributeError:

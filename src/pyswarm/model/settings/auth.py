@@ -8,8 +8,9 @@ that runs a task.
 from __future__ import annotations
 
 import json
-from base64 import b64decode, b64encode, urlsafe_b64decode, urlsafe_b64encode
+from base64 import b64decode, b64encode, urlsafe_b64encode
 from collections.abc import Mapping
+from typing import Any
 
 import msgpack
 
@@ -37,12 +38,17 @@ def auth_header(credentials: object) -> str:
     return urlsafe_b64encode(json.dumps(dict(credentials)).encode()).decode()
 
 
+def decode_header(text: str) -> Any:
+    """Return the JSON in a header, in either alphabet of base64. Raises ``ValueError``."""
+    return json.loads(b64decode(text.replace("-", "+").replace("_", "/") + "=" * (-len(text) % 4)))
+
+
 def _is_header(text: str) -> bool:
     """Return whether a string is empty, sealed, or a JSON object in base64."""
     if not text or text.startswith(MARK):
         return True
     try:
-        return isinstance(json.loads(urlsafe_b64decode(text + "=" * (-len(text) % 4))), dict)
+        return isinstance(decode_header(text), dict)
     except ValueError, RecursionError:
         return False
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from base64 import b64encode
+from base64 import b64encode, urlsafe_b64encode
 from pathlib import Path
 
 import pytest
@@ -12,6 +12,7 @@ import pytest
 from pyswarm._io.registry import Credentials
 from pyswarm._io.registry.dockerconfig import docker_credentials
 from pyswarm.errors import InvalidArgument
+from pyswarm.model.settings.auth import auth_header
 
 HELPER = """#!/bin/sh
 read server
@@ -79,3 +80,9 @@ async def test_a_malformed_file_is_named_and_not_shown(text: str, tmp_path: Path
     with pytest.raises(InvalidArgument, match=r"config\.json is no JSON object") as refused:
         await docker_credentials(["nginx"], {"DOCKER_CONFIG": str(tmp_path)})
     assert "hunter2" not in str(refused.value)
+
+
+@pytest.mark.parametrize("encode", [b64encode, urlsafe_b64encode])
+def test_a_header_may_use_either_alphabet_of_base64(encode):
+    header = encode(b'{"username": "u", "password": "???>>>"}').decode()
+    assert Credentials.parse(auth_header(header)).password == "???>>>"
