@@ -16,7 +16,6 @@ import re
 import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
-from types import UnionType
 from typing import Any, Union, get_args, get_origin, get_type_hints
 
 import attrs
@@ -112,7 +111,7 @@ def _keyword_flags(is_update: bool) -> Iterator[click.Option]:
 
 def _settings(hint: object) -> dict[str, Any] | None:
     """Return the settings of the flag for a type; None if a command line cannot express it."""
-    members = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
+    members = get_args(hint) if get_origin(hint) is Union else (hint,)
     if bool in members:
         return {"is_flag": True, "default": None}
     if str in members:
@@ -244,7 +243,7 @@ def _converted(keyword: str, value: Any) -> Any:
     if keyword in SYNTAX:
         return [SYNTAX[keyword](item) for item in value]
     hint = _hints().get(keyword)
-    mapping = get_args(hint)[0] if get_origin(hint) in (Union, UnionType) else hint
+    mapping = get_args(hint)[0] if get_origin(hint) is Union else hint
     if get_origin(mapping) is not Mapping:
         return value
     return counts(value, flag, "KEY=N") if get_args(mapping)[1] is int else pairs(value, flag)

@@ -10,7 +10,7 @@ import inspect
 import sys
 import typing
 from collections.abc import Callable, Mapping
-from types import SimpleNamespace, UnionType
+from types import SimpleNamespace
 from typing import Any, TypeVar, get_args, get_origin
 
 from pyswarm._base.signatures import read_annotations, read_signature
@@ -42,10 +42,8 @@ def _with_self(hint: Any, cls: Any) -> Any:
     if hint is typing.Self:
         return cls
     arguments = tuple(_with_self(argument, cls) for argument in get_args(hint))
-    if arguments == get_args(hint):
-        return hint
-    origin: Any = typing.Union if isinstance(hint, UnionType) else get_origin(hint)
-    return origin[arguments]
+    origin: Any = get_origin(hint)
+    return hint if arguments == get_args(hint) else origin[arguments]
 
 
 def _inherited_hints(hint: Any) -> dict[str, Any]:
