@@ -46,6 +46,13 @@ def test_an_argument_of_the_wrong_type_is_named(argument, call):
         call()
 
 
+@pytest.mark.parametrize("now", [NOW * 1000, -1e9, float("nan")])
+def test_a_time_that_no_certificate_can_hold_is_refused(now):
+    for issue in RootCA.create, lambda now: ROOT.sign(CSR, WORKER, now):
+        with pytest.raises(InvalidArgument, match="between the years 1950 and 9999"):
+            issue(now)
+
+
 @pytest.mark.parametrize(
     ("key", "digest"),
     [

@@ -269,3 +269,10 @@ def test_ingress_gets_a_larger_subnet_from_a_large_pool(pools, size, taken, expe
     for subnet in taken:
         pool.allocate(subnet)
     assert pool.allocate_ingress() == expected and expected in pool
+
+
+def test_there_is_no_large_subnet_once_their_whole_range_is_leased() -> None:
+    pool = AddressPool()
+    pool.allocate("10.224.0.0/11")
+    assert pool._allocate_large([]) == ""
+    assert list(pool) == ["10.224.0.0/11"]

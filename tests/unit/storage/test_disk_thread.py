@@ -145,6 +145,15 @@ def test_an_asyncio_task_gets_its_answer_in_its_own_loop():
     asyncio.run(main())
 
 
+def test_an_asyncio_task_waits_for_its_job_and_gets_its_error(disk):
+    async def main():
+        async with asyncio.timeout(60):
+            await until_done(lambda done: disk.run(lambda: 1 / 0, done))
+
+    with pytest.raises(ZeroDivisionError):
+        asyncio.run(main())
+
+
 def test_writes_on_the_loop_leave_no_file_open(disk):
     recorder, before = Recorder(), len(os.listdir("/dev/fd"))
     for item in "abc":

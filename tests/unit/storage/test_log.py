@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from storage_helpers import IDENTITY, Answers, Log, batch, entries, entry, snapshot
 
+from pyswarm.errors import ContractViolation
 from pyswarm.raft import Configuration, Entry, EntryKind, HardState
 from pyswarm.raft.configuration import encode_configuration
 from pyswarm.storage import Batch, DiskThread, FileStorage, Recovered
@@ -28,6 +29,14 @@ def test_unused_log_is_empty_and_creates_no_files(tmp_path, sealed) -> None:
     log.close()
     assert [p.name for p in tmp_path.rglob("*")] == (["keys"] if sealed else [])
     assert before == []
+
+
+@pytest.mark.parametrize("method", ["load", "start_empty"])
+def test_a_log_is_loaded_only_once(tmp_path, method) -> None:
+    log = Log(tmp_path)
+    with pytest.raises(ContractViolation, match="loaded already"):
+        getattr(log.storage, method)()
+    log.close()
 
 
 def test_written_entries_and_hard_state_are_recovered(tmp_path, sealed) -> None:

@@ -141,6 +141,18 @@ def test_the_written_part_of_a_received_snapshot_leaves_a_full_disk(tmp_path, ca
     log.close()
 
 
+def test_a_received_snapshot_that_left_a_full_disk_does_not_fill_it_again(tmp_path):
+    log, answers = Log(tmp_path, files=(files := FailingFiles())), Answers()
+    received = streamed(log)
+    files.at = {"write"}
+    for count, files.code in enumerate((errno.ENOSPC, 0), 1):
+        received.chunks.append(CHUNKS[0] * 2)
+        log.storage.disk.run_in_slices((None for _ in ()), answers)
+        answers.wait(count)
+        assert names(tmp_path) == []
+    log.close()
+
+
 def test_an_own_snapshot_frees_its_space_when_the_disk_is_full(tmp_path):
     log, answers = Log(tmp_path, files=(files := FailingFiles())), Answers()
     taken = streamed(log)

@@ -1,7 +1,8 @@
 """When the function of a singleton or a partition starts, stops and is tried again."""
 
+import threading
 from contextlib import asynccontextmanager
-from functools import partial
+from functools import partial, wraps
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -246,6 +247,28 @@ async def test_a_singleton_of_a_stopped_cluster_does_not_try_again(is_closed):
         await singletons.Singleton(cluster, "job", None, 9)._stand_by(Unavailable("stopped"))
 
 
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("is_closed", [False, True])
+async def test_a_singleton_warns_that_it_has_stopped_unless_its_cluster_closed(is_closed, caplog):
+    backend = Mock(has_stopped=True, log_name="node")
+    cluster = Mock(_closed=Mock(is_set=lambda: is_closed), _backend=backend)
+    with trio.move_on_after(9):
+        await singletons.Singleton(cluster, "job", None, 9)._stand_by(Unavailable("stopped"))
+    assert ("singleton.stopped" in caplog.text) != is_closed
+
+
+async def test_a_plain_decorator_of_an_async_function_runs_in_the_event_loop():
+    threads = []
+
+    @wraps(hang)
+    def decorated(lease):
+        threads.append(threading.current_thread())
+        return hang(lease)
+
+    async with running(decorated):
+        assert threads == [threading.current_thread()]
+
+
 @pytest.mark.parametrize(
     ("function", "command", "text"),
     [(hang, ["true"], "not both"), (None, None, "needs a"), (lambda: 0, None, "lease")],
@@ -422,6 +445,21 @@ async def test_a_partition_that_fails_after_the_expiry_loses_what_it_has_started
         assert "late" in caplog.text and "retry_s" not in caplog.text
         with pytest.raises(LeaseLost):
             await started[0].release()
+
+
+@pytest.mark.parametrize("has_expired", [False, True])
+async def test_a_partition_stops_its_tasks_only_under_a_valid_lease(has_expired, monkeypatch):
+    async def start_and_fail(lease):
+        with trio.move_on_after(0.01):
+            await lease.cluster.run(["write"], image="web", constraints=["node.role==worker"])
+        if has_expired:
+            expire(lease._parent)
+        raise KeyError("bug")
+
+    stops = intercept(monkeypatch, Locks, "_stop_tasks")
+    async with running(Work(start_and_fail), count=1) as (_, owner):
+        assert isinstance(owner.last_error, KeyError)
+        assert bool(stops) != has_expired
 
 
 @pytest.mark.parametrize("failures", [0, 3])
