@@ -133,6 +133,19 @@ def test_a_failure_affects_one_node_and_is_explained(answer, says):
     assert error.startswith("strategy fragile failed on n0") and says in error
 
 
+def test_a_node_whose_score_contains_neither_a_number_nor_text_ranks_last():
+    class ByPrice:
+        name = "by price"
+
+        def score(self, node, group):
+            return (0, {"price": 1} if node.name == "n0" else 2)
+
+    made = plan(priced("1", "2"), [service("web")], strategy=ByPrice())
+    assert made.counts("web") == {"n0": 0, "n1": 1}
+    (error,) = explain(made.scheduler, made.assignments[0].task).errors
+    assert "failed on n0" in error and "contains a dict" in error
+
+
 @pytest.mark.parametrize("name", ["a", "b", "c"])
 def test_plugins_can_tell_nodes_apart_that_differ_only_in_their_names(name):
     class ByName:

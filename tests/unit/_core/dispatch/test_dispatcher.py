@@ -391,3 +391,12 @@ def test_manager_changes_are_sent_to_every_node() -> None:
     harness.dispatcher.managers_changed(harness.store, new)
     messages = harness.said()
     assert [one.managers for one in messages] == [new, new]
+
+
+def test_a_notice_lists_the_managers_as_of_the_commit_that_causes_it() -> None:
+    harness = DispatcherHarness("n")
+    harness.open("n")
+    new = (*MANAGERS, ManagerAddress("x", "x:1"))
+    commit = harness.write(replace(harness.store.node("n"), role=Role.MANAGER))
+    harness.dispatcher.committed(commit.changes, harness.store, new, harness.now)
+    assert [one.managers for one in harness.said()] == [new]

@@ -333,6 +333,18 @@ def test_requested_addresses_and_ipv6_are_allocated() -> None:
     assert attachment.aliases == ("db",)
 
 
+def test_a_requested_address_outside_the_range_is_allocated_when_the_range_is_full() -> None:
+    world = ReconcilerHarness(1)
+    config = IPAMConfig("10.9.0.0/24", range="10.9.0.0/29")
+    world.network("a", ipam=IPAMOptions(configs=(config,)))
+    filler = world.create(make_spec("filler", replicas=8, networks=on("a")))
+    assert len(addresses(world, filler)) < 8
+    wanted = NetworkAttachmentConfig("net-a", addresses=("10.9.0.77",))
+    without_vip = EndpointSpec(mode=EndpointMode.DNSRR)
+    spec = attrs.evolve(make_spec(replicas=1, networks=(wanted,)), endpoint=without_vip)
+    assert addresses(world, world.create(spec)) == ["10.9.0.77/24"]
+
+
 def test_tasks_share_the_spec_object_of_their_service() -> None:
     world = ReconcilerHarness()
     service: Service = world.service(world.create(make_spec(replicas=3)))

@@ -4,7 +4,7 @@ import pytest
 
 from pyswarm._core.node.handlers.nodes import record_status
 from pyswarm._core.orchestrator.job_state import JobState, read_run_status
-from pyswarm.model import EndCause, NodeState, TaskState, TaskStatus, replace
+from pyswarm.model import EndCause, NodeState, RestartPolicy, TaskState, TaskStatus, replace
 from pyswarm.model.encoding.formats import FORMAT_LABEL
 from pyswarm.model.settings.label_settings import RETRY_EXIT_CODES
 from support.reconciler_harness import WHY, ReconcilerHarness, ReplicatedJob, make_spec
@@ -47,6 +47,12 @@ def test_a_job_that_kept_failing_before_the_move_gets_all_its_attempts(status, h
     assert job.end(status, 15, has_run=has_run) == 15
     job.move(13)
     assert job.end(status, 15, has_run=has_run) == 11
+
+
+@pytest.mark.parametrize(("max_attempts", "tasks"), [(0, 11), (12, 13)])
+def test_only_a_positive_max_attempts_replaces_the_limit_of_ten_repeats(max_attempts, tasks):
+    job = Job(restart=RestartPolicy(delay=1.0, max_attempts=max_attempts))
+    assert job.end(CRASH, 15) == tasks
 
 
 def test_a_failed_start_that_was_final_before_the_move_stays_final():

@@ -35,6 +35,21 @@ def test_too_many_records_go_oldest_first(monkeypatch: pytest.MonkeyPatch) -> No
     assert [record.id for record in tx.all("request")] == ["r3", "r4", "r5"]
 
 
+def test_the_requests_of_a_deleted_shared_record_no_longer_count_for_the_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(records, "REQUESTS_MAX", 2)
+    store = Store()
+    tx = store.begin(1, 1.0)
+    tx.create(RequestRecord("shared", request_ids=("a", "b"), resource_ids=("x", "y")), WHY)
+    for id in ("r1", "r2"):
+        tx.create(RequestRecord(id), WHY)
+    store.install(tx)
+    tx = store.begin(2, 2.0)
+    assert [expire_requests(tx, tx.now) for _ in range(2)] == [1, 0]
+    assert [record.id for record in tx.all("request")] == ["r1", "r2"]
+
+
 def test_expiry_is_limited_per_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(records, "EXPIRED_PER_TURN_MAX", 2)
     tx = _store(1.0, 2.0, 3.0).begin(9, 9999.0)
