@@ -32,6 +32,7 @@ AREAS = {
         unit/**/test_lock*.py unit/_core/node/coordination/test_expir*.py
         unit/_core/node/coordination/test_fencing_tokens.py e2e/_api/sdk/leases/test_lock*.py
         e2e/_api/sdk/data/test_expiring_objects.py e2e/_api/sdk/leases/test_held_objects.py
+        e2e/_api/sdk/test_stopped_loops.py e2e/_api/sdk/leases/test_clean_handover.py
         """,
     ),
     "ca": _area("ca secretstore", "unit/ca unit/secretstore"),
@@ -40,7 +41,8 @@ AREAS = {
         "scheduler",
         """
         unit/scheduler unit/_core/orchestrator/test_job_lines.py
-        unit/testing/test_plugin_mistakes.py judge
+        unit/testing/test_plugin_mistakes.py unit/_core/node/test_memory_retention.py
+        campaigns/judge
         """,
     ),
     "orchestrator": _area(
@@ -50,7 +52,6 @@ AREAS = {
         e2e/_api/sdk/workloads/test_deployment_outcomes.py e2e/_api/sdk/workloads/test_rollbacks.py
         e2e/_api/sdk/workloads/test_interrupted_updates.py e2e/_runtime/test_sick_nodes.py
         e2e/_api/sdk/workloads/test_local_volumes.py e2e/executors/test_pull_first.py
-        e2e/_runtime/test_avoiding_nodes.py
         """,
     ),
     "backups": _area("_core/backups", "unit/_core/backups"),
@@ -64,7 +65,7 @@ AREAS = {
         unit/_core/node/coordination/test_partition*.py unit/_api/sdk/leases/test_leased_*.py
         e2e/_api/sdk/leases/test_partitions.py e2e/_api/sdk/leases/test_held_objects.py
         e2e/_api/sdk/leases/test_callback_handover.py e2e/_api/sdk/leases/test_lock_endings.py
-        e2e/_api/sdk/test_reported_causes.py
+        e2e/_api/sdk/test_reported_causes.py e2e/_api/sdk/test_stopped_loops.py
         """,
     ),
     "permissions": _area(
@@ -84,7 +85,10 @@ AREAS = {
         _core/dispatch/dispatcher.py _core/dispatch/session.py _core/dispatch/driven.py
         _core/agent/files.py _core/agent/context.py _runtime/plugins/secret_drivers.py
         """,
-        "unit/_core/dispatch unit/_core/agent unit/_runtime/plugins/test_secret_driver*.py",
+        """
+        unit/_core/dispatch unit/_core/agent unit/_runtime/plugins/test_secret_driver*.py
+        unit/_core/node/test_memory_retention.py
+        """,
     ),
     "objects": _area(
         """
