@@ -68,6 +68,8 @@ def _check_task(view: Reader, change: Change) -> Iterator[Violation]:
         yield Violation("completions", f"{task.name} had completed, and is now {task.state}")
     if task is None or not _is_released(task) or (old is not None and _is_released(old)):
         return
+    if old is not None and old.state < TaskState.ASSIGNED < task.state:
+        return  # its node reports a start that a forced recovery has lost from the log
     if (job := view.service(task.service_id)) is None or job.job_status is None:
         return
     if job.job_status.is_cancelled:
