@@ -46,7 +46,7 @@ def test_an_argument_of_the_wrong_type_is_named(argument, call):
         call()
 
 
-@pytest.mark.parametrize("now", [NOW * 1000, -1e9, float("nan")])
+@pytest.mark.parametrize("now", [1.8e12, -1e9, float("nan")], ids=["in ms", "in 1938", "nan"])
 def test_a_time_that_no_certificate_can_hold_is_refused(now):
     for issue in RootCA.create, lambda now: ROOT.sign(CSR, WORKER, now):
         with pytest.raises(InvalidArgument, match="between the years 1950 and 9999"):
