@@ -77,14 +77,14 @@ class Wakeups:
             agenda.add_preassigned(state.waiting.preassigned)
             agenda.renew_reservations()
             for pending in agenda.pending.values():
-                if (yield from self._may_reserve(pending, list(state.by_id.values()))):
-                    agenda.add_all(pending.groups.values())
+                may_reserve = yield from self._may_reserve(pending, list(state.by_id.values()))
+                for group in pending.groups.values():
+                    if may_reserve or group._has_successors:  # they may take a predecessor's room
+                        agenda.add(group)
         else:
             for task_id in list(agenda.preassigned_due):
-                neighbours = state.waiting.preassigned_by_node[
-                    state.waiting.preassigned[task_id].node_id
-                ]
-                agenda.add_preassigned(neighbours)
+                node_id = state.waiting.preassigned[task_id].node_id
+                agenda.add_preassigned(state.waiting.preassigned_by_node[node_id])
         return True
 
     def begin_call(self) -> Steps[None]:
