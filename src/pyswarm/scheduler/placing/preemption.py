@@ -215,9 +215,7 @@ class Preemption:
         if len(self.reservations) > 1:
             for victim in sorted(self.victims, key=_sparing_order):
                 yield from self._spare_if_possible(victim, waiting)
-                yield sum(
-                    search_work(self._state.node_at(index)) for index in self._nodes_of(victim)
-                )
+                yield sum(map(search_work, map(self._state.node_at, self._nodes_of(victim))))
         if not (yield from self._is_accepted(waiting)):
             self._abandon()
         elif has_cleared_nodes:
@@ -374,16 +372,14 @@ class Preemption:
 
     def _earlier_held_back(self, group: TaskGroup) -> dict[str, TaskGroup]:
         """Return the tasks ahead of ``group`` that wait for a budget, each with its group."""
-        held = (
-            (id, self._state.waiting.group_by_task.get(id)) for id in self._state.agenda.held_back
-        )
+        state = self._state
         return {
             id: other
-            for id, other in held
-            if other is not None
+            for id in state.agenda.held_back
+            if (other := state.waiting.group_by_task.get(id)) is not None
             and other.service_id != group.service_id
             and other.turn < group.turn
-            and not self._state.reservations.is_imminent(id)  # it has found room since
+            and not state.reservations.is_imminent(id)  # it has found room since
         }
 
     def _loses_room_to_earlier(self, waiting: Waiting) -> Steps[bool]:
@@ -461,21 +457,25 @@ class Preemption:
         state, held = self._state, self._earlier_held_back(group)
         earlier = {id: other for id, other in held.items() if not other.policy.is_gang}
         taken: list[Reservation] = []
+        last = max((other.turn for other in earlier.values()), default=group.turn)
 
-        def has_room_after_earlier(trial: NodeInfo) -> bool:
+        def is_behind(holder: Holder) -> bool:
+            return is_queued(holder) and state.waiting.turn_of(task_of(holder)) > last
+
+        def is_room_left(trial: NodeInfo) -> bool:
+            seen = without(trial, is_behind)  # at their turns, later reservations are lifted
             for id, other in list(earlier.items()):
-                fits = other.shape.admits(trial) and state.fit.has_room(trial, other)
-                if fits and self._limits_allow(other, trial, taken):
-                    taken.append(reservation_for(earlier.pop(id).tasks[id], trial))
-                    trial._put(taken[-1])
+                fits = other.shape.admits(seen) and state.fit.has_room(seen, other)
+                if fits and self._limits_allow(other, seen, taken):
+                    taken.append(reservation_for(earlier.pop(id).tasks[id], seen))
+                    for info in seen, trial:
+                        info._put(taken[-1])
             return state.fit.has_room(trial, group)
 
         for vacancy in filter(None, vacancies):
             trial = without(vacancy.node, lambda holder: False)
-            if has_room_after_earlier(trial):
-                return False
             # Further victims may free enough, but the earlier tasks come first there too.
-            if has_room_after_earlier(without(trial, self._may_preempt)):
+            if is_room_left(trial) or is_room_left(without(trial, self._may_preempt)):
                 return False
         return True
 
