@@ -14,13 +14,14 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
-from urllib.request import Request, urlopen
+from urllib.request import Request
 
 import psutil
 import pytest
 
 import pyswarm
 from pyswarm.blocking import Cluster
+from support.fetching import body_of
 from support.swarms import WAIT_S, free_ports
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "replicated_app.py"
@@ -77,8 +78,7 @@ class Deployment:
             {"Content-Type": "application/json"},
         )
         data, method = (json.dumps(body).encode(), "PUT") if body else (None, "GET")
-        with urlopen(Request(url + path, data, headers, method=method), timeout=WAIT_S) as answer:
-            return json.load(answer)
+        return json.loads(body_of(Request(url + path, data, headers, method=method), WAIT_S))
 
     def share(self, value: str, writer: int, reader: int) -> None:
         until(lambda: self.http(writer, "/settings/mode", {"value": value}) is None)

@@ -9,7 +9,6 @@ import subprocess
 from pathlib import Path
 from urllib.error import URLError
 from urllib.parse import urlsplit
-from urllib.request import urlopen
 
 import pytest
 import trio
@@ -18,6 +17,7 @@ from prometheus_client import CollectorRegistry, Gauge
 from pyswarm import CallableExecutor, Cluster, blocking
 from pyswarm._api.web.overview import node_row
 from pyswarm.model import GenericResource
+from support.fetching import body_of
 from support.swarms import free_ports, sleeper
 
 # The names, types and labels that Docker 20.10 serves at its `metrics-addr`, except for
@@ -92,8 +92,7 @@ async def test_prometheus_scrapes_the_metrics(tmp_path) -> None:
     def query() -> list:
         try:
             url = f"http://127.0.0.1:{port}/api/v1/query?query={ready}"
-            with urlopen(url, timeout=30) as answer:
-                return json.load(answer)["data"]["result"]
+            return json.loads(body_of(url, timeout=30))["data"]["result"]
         except URLError:
             return []  # Prometheus has not started yet
 

@@ -12,7 +12,6 @@ from functools import partial
 from pathlib import Path
 from urllib.error import URLError
 from urllib.parse import quote
-from urllib.request import urlopen
 
 import pytest
 import trio
@@ -20,6 +19,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from pyswarm import Cluster, Daemon, Grants
 from support.browser import HOSTILE, browser, needs_chromium, shows
+from support.fetching import body_of
 from support.swarms import WAIT_S, free_ports, until
 
 pytestmark = pytest.mark.release
@@ -51,11 +51,7 @@ async def running(*command):
 
 
 async def fetch(url: str) -> str:
-    def read() -> str:
-        with urlopen(url, timeout=WAIT_S) as answer:
-            return answer.read().decode()
-
-    return await trio.to_thread.run_sync(read)
+    return (await trio.to_thread.run_sync(body_of, url, WAIT_S)).decode()
 
 
 def collected(cluster):
