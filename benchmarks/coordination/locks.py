@@ -45,7 +45,6 @@ def node(state_dir: str, *join: str) -> Any:
         "state_dir": state_dir,
         "listen_addr": "127.0.0.1:0",
         "executor": CallableExecutor({}),
-        "tune_gc": True,
     }
     return Cluster.join(*join, **options) if join else Cluster.init(**options)
 
