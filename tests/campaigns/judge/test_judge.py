@@ -39,13 +39,16 @@ def test_a_budget_is_not_exceeded_for_room_that_an_earlier_task_would_take(cpus,
     assert (judge.found, judge.counts["preemptions"]) == ({}, victims)
 
 
+@pytest.mark.parametrize("is_gang", [False, True])
 @pytest.mark.parametrize(("cpus", "victims"), [(7, 0), (10, 1)])
-def test_a_later_reservation_does_not_keep_an_earlier_task_from_a_victims_room(cpus, victims):
+def test_a_later_reservation_does_not_keep_an_earlier_task_from_a_victims_room(
+    cpus, victims, is_gang
+):
     steps = (
         ("create", "job", Need(cpus=2, mode="replicated-job")),
         ("create", "low", Need(cpus=cpus - 3, replicas=2, priority=-1, budget=1)),
         ("join", Machine("node-2", 4, 8, 0, "a")),
-        ("create", "drained", Need(cpus=4)),
+        ("create", "drained", Need(cpus=4, is_gang=is_gang)),
         ("change_node", "node-2", {"state": "drain"}),
         ("rest",),
         ("create", "later", Need(cpus=2, replicas=2, is_sticky=True)),

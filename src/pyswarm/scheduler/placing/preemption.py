@@ -51,7 +51,7 @@ from pyswarm.model.objects import Task
 from pyswarm.model.settings.budgets import Budget, available_slots
 from pyswarm.scheduler.base.steps import SCORE_WORK, Steps
 from pyswarm.scheduler.matching.filters import FILTERS
-from pyswarm.scheduler.matching.group import TaskGroup, is_job, is_planned, queued_at
+from pyswarm.scheduler.matching.group import TaskGroup, Turn, is_job, is_planned, queued_at
 from pyswarm.scheduler.matching.node import NodeInfo, holders, without
 from pyswarm.scheduler.matching.reservation import (
     Holder,
@@ -310,24 +310,16 @@ class Preemption:
                 info, offers = vacancy.node, offers + 1
                 score = state.plugins.strategy.score(info, group)
                 rank = (*state.fit.preference(info, group), *vacancy.loss, *score)
-                heap = heaps.setdefault(paths_of(group, info) if group.levels else (), [])
-                heappush(
-                    heap,
-                    Offer(index in state.sick, vacancy.priority, rank, index, offers, vacancy),
-                )
+                entry = Offer(index in state.sick, vacancy.priority, rank, index, offers, vacancy)
+                heappush(heaps.setdefault(paths_of(group, info) if group.levels else (), []), entry)
 
         def is_outdated(top: Offer) -> bool:
             return vacancies[top.node_index] is not top.vacancy
 
         def rank_of(branch: Branch) -> tuple[object, ...]:
             top = heaps[branch][0]
-            return (
-                top.is_sick,
-                top.priority,
-                [levels.get(path, 0) for path in branch],
-                top.rank,
-                top.node_index,
-            )
+            counts = [levels.get(path, 0) for path in branch]
+            return top.is_sick, top.priority, counts, top.rank, top.node_index
 
         candidates = yield from self._vacancies(group, tasks[0].node_id, len(tasks))
         for index, vacancy in candidates.items():
@@ -440,16 +432,21 @@ class Preemption:
         ids, remaining, filled = {task.id for _, task in tasks}, list(tasks), []
         for info in nodes:
             trial = without(info, lambda holder: is_queued(holder) and task_of(holder).id in ids)
-            unplaced = []
+            seen, unplaced = self._at_turn(trial, first_group(tasks).turn), []
             for group, task in remaining:
-                if group.shape.admits(trial) and self._state.fit.has_room(trial, group):
-                    trial._put(reservation_for(task, trial))
+                if group.shape.admits(seen) and self._state.fit.has_room(seen, group):
+                    _reserve(task, seen, trial)
                 else:
                     unplaced.append((group, task))
             yield search_work(info) + len(remaining)
             remaining = unplaced
             filled.append(trial)
         return filled, len(tasks) - len(remaining)
+
+    def _at_turn(self, info: NodeInfo, turn: Turn) -> NodeInfo:
+        """Return a copy of a node without the later reservations, which are lifted at a turn."""
+        turn_of = self._state.waiting.turn_of
+        return without(info, lambda holder: is_queued(holder) and turn_of(task_of(holder)) > turn)
 
     def _are_awaited(self, vacancies: Iterable[Vacancy | None], group: TaskGroup) -> bool:
         """Return whether the earlier tasks that wait for a budget would take all this room as soon
@@ -459,17 +456,12 @@ class Preemption:
         taken: list[Reservation] = []
         last = max((other.turn for other in earlier.values()), default=group.turn)
 
-        def is_behind(holder: Holder) -> bool:
-            return is_queued(holder) and state.waiting.turn_of(task_of(holder)) > last
-
         def is_room_left(trial: NodeInfo) -> bool:
-            seen = without(trial, is_behind)  # at their turns, later reservations are lifted
+            seen = self._at_turn(trial, last)
             for id, other in list(earlier.items()):
                 fits = other.shape.admits(seen) and state.fit.has_room(seen, other)
                 if fits and self._limits_allow(other, seen, taken):
-                    taken.append(reservation_for(earlier.pop(id).tasks[id], seen))
-                    for info in seen, trial:
-                        info._put(taken[-1])
+                    taken.append(_reserve(earlier.pop(id).tasks[id], seen, trial))
             return state.fit.has_room(trial, group)
 
         for vacancy in filter(None, vacancies):
@@ -780,6 +772,14 @@ class Preemption:
                 renewed[task.id] = attrs.evolve(self.reservations[task.id], assigned_generic=units)
                 trial._put(renewed[task.id])
         return renewed
+
+
+def _reserve(task: Task, seen: NodeInfo, trial: NodeInfo) -> Reservation:
+    """Reserve room for a task on the node as it sees it, and on the copy that has all holders."""
+    reservation = reservation_for(task, seen)
+    seen._put(reservation)
+    trial._put(reservation)
+    return reservation
 
 
 def _exchange(trial: NodeInfo, added: list[Holder], removed: list[Holder]) -> None:
