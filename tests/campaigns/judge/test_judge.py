@@ -58,6 +58,42 @@ def test_a_later_reservation_does_not_keep_an_earlier_task_from_a_victims_room(
     assert (judge.found, judge.counts["preemptions"]) == ({}, victims)
 
 
+@pytest.mark.parametrize("is_gang", [False, True])
+@pytest.mark.parametrize(("middle", "victims"), [(3, 0), (4, 1)])
+def test_a_reservation_counts_against_a_preemption_only_if_it_can_be_renewed(
+    middle, victims, is_gang
+):
+    steps = (
+        ("create", "job", Need(cpus=2, mode="replicated-job")),
+        ("create", "low", Need(cpus=4, replicas=2, priority=-1, budget=1)),
+        ("join", Machine("node-2", 5, 8, 0, "a")),
+        ("create", "drained", Need(cpus=5, is_gang=is_gang)),
+        ("change_node", "node-2", {"state": "drain"}),
+        ("rest",),
+        ("create", "middle", Need(cpus=middle)),
+        ("rest",),
+        ("create", "later", Need(cpus=1)),
+        ("rest",),
+    )
+    judge = run("standalone", History((Machine("node-1", 8, 8, 0, "a"),), steps))
+    assert (judge.found, judge.counts["preemptions"]) == ({}, victims)
+    assert len(judge.world.active("later")) == victims
+
+
+def test_a_sticky_gang_exceeds_no_budget_for_room_that_only_some_members_would_get():
+    steps = (
+        ("create", "low", Need(cpus=6, replicas=2, priority=-1, budget=1)),
+        ("join", Machine("node-2", 3, 8, 0, "a")),
+        ("create", "drained", Need(cpus=3)),
+        ("change_node", "node-2", {"state": "drain"}),
+        ("rest",),
+        ("create", "later", Need(cpus=2, replicas=3, is_gang=True, is_sticky=True)),
+        ("rest",),
+    )
+    judge = run("standalone", History((Machine("node-1", 8, 8, 0, "a"),), steps))
+    assert (judge.found, judge.counts["preemptions"]) == ({}, 0)
+
+
 def test_a_task_that_loses_its_victims_room_to_an_earlier_one_takes_the_next_victim():
     steps = (
         ("create", "low", Need(cpus=4, replicas=3, priority=-1, budget=1)),

@@ -268,12 +268,9 @@ class Backfill:
 
     def _can_return(self, kept: Reservation) -> bool:
         """Return whether a task may start in its kept room. A job that cannot start never ends."""
-        group, info = (
-            self._state.waiting.group_by_task.get(kept.owner.id),
-            self._state.by_id[kept.node_id],
-        )
-        if group is None:
+        if (group := self._state.waiting.group_by_task.get(kept.owner.id)) is None:
             return True
+        info = self._state.by_id[kept.node_id]
         others = without(info, lambda other: other.id == kept.id or is_queued(other))
         if self._state.filters and kept.id not in self._is_refused:
             refusing = self._state.plugins.refusing_filter(others, group)

@@ -32,8 +32,8 @@ Rarely, a victim is still stopped needlessly:
 * Another slot frees its kept room just after the victim was chosen, and
   :mod:`~pyswarm.scheduler.placing.sparing` cannot take the preemption back.
 * With custom filters or a limit of replicas, a job's later task reserves the room for which another
-  task has just preempted. With custom filters, so can any earlier task that waits on that node for
-  a job to end.
+  task has just preempted. So can an earlier task that waits on that node for a job to end, if it
+  has waited for a budget or if there are custom filters.
 * Under a limit across nodes, an earlier task that could not preempt the victim itself takes the
   licence that the victim has freed.
 """
@@ -51,8 +51,8 @@ from pyswarm.model.objects import Task
 from pyswarm.model.settings.budgets import Budget, available_slots
 from pyswarm.scheduler.base.steps import SCORE_WORK, Steps
 from pyswarm.scheduler.matching.filters import FILTERS
-from pyswarm.scheduler.matching.group import TaskGroup, Turn, is_job, is_planned, queued_at
-from pyswarm.scheduler.matching.node import NodeInfo, holders, without
+from pyswarm.scheduler.matching.group import TaskGroup, is_job, is_planned, queued_at
+from pyswarm.scheduler.matching.node import NodeInfo, holders, queued_on, without
 from pyswarm.scheduler.matching.reservation import (
     Holder,
     Reservation,
@@ -376,14 +376,12 @@ class Preemption:
 
     def _loses_room_to_earlier(self, waiting: Waiting) -> Steps[bool]:
         """Return whether earlier tasks that wait for a budget would take the room of the victims,
-        and leave these tasks too little even after further preemptions. If a gang is involved,
-        that depends on all victims together, so :meth:`_are_awaited` cannot tell."""
-        state, group = self._state, first_group(waiting)
-        held = self._earlier_held_back(group)
+        and leave these tasks too little even after further preemptions. Unlike
+        :meth:`_are_awaited`, this looks at all victims together and at the order of the queue."""
+        state, held = self._state, self._earlier_held_back(first_group(waiting))
         # `_first_fit` ignores limits of replicas, under which a task may be unable to use the room.
         unlimited = (other for other in held.values() if not other.has_limits)
-        earlier = sorted(unlimited, key=attrgetter("turn"))
-        if not any(group.policy.is_gang or other.policy.is_gang for other in earlier):
+        if not (earlier := sorted(unlimited, key=attrgetter("turn"))):
             return False
         rivals = [
             [
@@ -421,6 +419,13 @@ class Preemption:
                 nodes = filled
         if nodes is untouched:
             return False
+        served = {one.id for info in nodes for one in queued_on(info)}
+        for before, info in zip(untouched, nodes, strict=True):
+            for lifted in (one for one in queued_on(before) if one.id not in served):
+                # A task that has found no room renews its reservation if only jobs are in its way.
+                later = without(info, lambda holder: isinstance(holder, Task) and is_job(holder))
+                if self._state.shapes.of(lifted.owner).fits(later):
+                    info._put(lifted)
         emptied = [without(info, self._may_preempt) for info in nodes]
         _, placed = yield from self._first_fit(emptied, waiting)
         return placed < (len(waiting) if first_group(waiting).policy.is_gang else 1)
@@ -430,12 +435,23 @@ class Preemption:
     ) -> Steps[tuple[list[NodeInfo], int]]:
         """Return copies of the nodes on which the tasks have reserved anew, and how many fit."""
         ids, remaining, filled = {task.id for _, task in tasks}, list(tasks), []
+        state, turn = self._state, first_group(tasks).turn
+
+        def is_later(holder: Holder) -> bool:
+            task = task_of(holder)  # the members of a gang may have several turns
+            return is_queued(holder) and task.id not in ids and state.waiting.turn_of(task) > turn
+
         for info in nodes:
             trial = without(info, lambda holder: is_queued(holder) and task_of(holder).id in ids)
-            seen, unplaced = self._at_turn(trial, first_group(tasks).turn), []
+            unplaced = []
             for group, task in remaining:
-                if group.shape.admits(seen) and self._state.fit.has_room(seen, group):
-                    _reserve(task, seen, trial)
+                # Later reservations are lifted at a task's turn, so it may take their room.
+                has_later = any(map(is_later, trial._reservations.values()))
+                for seen in (trial, without(trial, is_later)) if has_later else (trial,):
+                    if group.shape.admits(seen) and state.fit.has_room(seen, group):
+                        seen._put(reservation_for(task, seen))
+                        trial = seen
+                        break
                 else:
                     unplaced.append((group, task))
             yield search_work(info) + len(remaining)
@@ -443,25 +459,19 @@ class Preemption:
             filled.append(trial)
         return filled, len(tasks) - len(remaining)
 
-    def _at_turn(self, info: NodeInfo, turn: Turn) -> NodeInfo:
-        """Return a copy of a node without the later reservations, which are lifted at a turn."""
-        turn_of = self._state.waiting.turn_of
-        return without(info, lambda holder: is_queued(holder) and turn_of(task_of(holder)) > turn)
-
     def _are_awaited(self, vacancies: Iterable[Vacancy | None], group: TaskGroup) -> bool:
         """Return whether the earlier tasks that wait for a budget would take all this room as soon
         as it is free. Exceeding the budget would then gain nothing for ``group``."""
         state, held = self._state, self._earlier_held_back(group)
         earlier = {id: other for id, other in held.items() if not other.policy.is_gang}
         taken: list[Reservation] = []
-        last = max((other.turn for other in earlier.values()), default=group.turn)
 
         def is_room_left(trial: NodeInfo) -> bool:
-            seen = self._at_turn(trial, last)
             for id, other in list(earlier.items()):
-                fits = other.shape.admits(seen) and state.fit.has_room(seen, other)
-                if fits and self._limits_allow(other, seen, taken):
-                    taken.append(_reserve(earlier.pop(id).tasks[id], seen, trial))
+                fits = other.shape.admits(trial) and state.fit.has_room(trial, other)
+                if fits and self._limits_allow(other, trial, taken):
+                    taken.append(reservation_for(earlier.pop(id).tasks[id], trial))
+                    trial._put(taken[-1])
             return state.fit.has_room(trial, group)
 
         for vacancy in filter(None, vacancies):
@@ -514,13 +524,9 @@ class Preemption:
             vacancies |= cached
         else:  # `Vacancy.rank` is valid except on nodes with the service's own tasks or room
             count = tasks + len(self._counts) + len(self._changed)
-            vacancies |= {
-                vacancy.node.index: vacancy
-                for vacancy in nsmallest(count, cached.values(), key=_RANK)
-            }
-            victims = (
-                victim for vacancy in vacancies.values() if vacancy for victim in vacancy.victims
-            )
+            best = nsmallest(count, cached.values(), key=_RANK)
+            vacancies |= {vacancy.node.index: vacancy for vacancy in best}
+            victims = (victim for vacancy in best for victim in vacancy.victims)
             if any(state.settings.policy(victim.service_id).budget for victim in victims):
                 # Preempting these victims uses up their budget, which can change the ranking, so
                 # all nodes remain candidates.
@@ -629,9 +635,8 @@ class Preemption:
         if any(state.settings.policy(tasks[0].service_id).budget for _, tasks in candidates):
             # The tasks that would be spared last use up the budget first.
             protected = self._with_protection([victim for victim, _ in reversed(candidates)])
-            marked = [
-                Candidate(v, c.here) for v, c in zip(reversed(protected), candidates, strict=True)
-            ]
+            pairs = zip(reversed(protected), candidates, strict=True)
+            marked = [Candidate(victim, candidate.here) for victim, candidate in pairs]
             marked.sort(key=lambda candidate: _sparing_order(candidate.victim))
             victims = self._with_protection(self._choose(trial, group, marked))
         else:
@@ -640,9 +645,8 @@ class Preemption:
         highest = max((victim.priority for victim in victims), default=NO_VICTIM)
         loss = (len(stopped), *size_of(stopped))
         score = state.plugins.strategy.score(trial, group) if self._packs else (trial.active_tasks,)
-        return Vacancy(
-            trial, victims, highest, loss, (highest, *loss, *score, info.index), neighbours
-        )
+        rank = (highest, *loss, *score, info.index)
+        return Vacancy(trial, victims, highest, loss, rank, neighbours)
 
     def _spare_required(
         self, trial: NodeInfo, group: TaskGroup, lower: dict[str, list[Holder]]
@@ -772,14 +776,6 @@ class Preemption:
                 renewed[task.id] = attrs.evolve(self.reservations[task.id], assigned_generic=units)
                 trial._put(renewed[task.id])
         return renewed
-
-
-def _reserve(task: Task, seen: NodeInfo, trial: NodeInfo) -> Reservation:
-    """Reserve room for a task on the node as it sees it, and on the copy that has all holders."""
-    reservation = reservation_for(task, seen)
-    seen._put(reservation)
-    trial._put(reservation)
-    return reservation
 
 
 def _exchange(trial: NodeInfo, added: list[Holder], removed: list[Holder]) -> None:
