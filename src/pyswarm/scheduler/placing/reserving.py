@@ -25,7 +25,7 @@ from pyswarm.scheduler.matching.group import (
     queue_time,
 )
 from pyswarm.scheduler.matching.node import without
-from pyswarm.scheduler.matching.reservation import KEPT, Reservation
+from pyswarm.scheduler.matching.reservation import KEPT, Holder, Reservation, is_queued
 from pyswarm.scheduler.matching.shape import Needs, Shape
 from pyswarm.scheduler.placing.answers import SharedAnswers, search_work
 from pyswarm.scheduler.placing.backfill import NEVER, Backfill, is_limited_gang
@@ -303,11 +303,9 @@ class Reserving:
 
     def _awaited_budget(self, group: TaskGroup) -> str:
         """Return the name of a service whose budget keeps tasks of the group from preempting."""
-        if not self._agenda.held_back:
+        if not (held := self._agenda.held_back):
             return ""
-        return min(
-            (name for id, name in self._agenda.held_back.items() if id in group.tasks), default=""
-        )
+        return min((name for id, name in held.items() if id in group.tasks), default="")
 
     def budget_note(self, group: TaskGroup) -> str:
         """Return the last part of a waiting group's reason; "" unless it waits for a budget."""
@@ -376,12 +374,22 @@ class Reserving:
                 node_ids[old.id] = old.node_id
         return {id: node_id for id, node_id in node_ids.items() if node_id in state.by_id}
 
+    def may_take_over(self, group: TaskGroup) -> bool:
+        """Return whether a task of ``group`` may fit on a node whose room it takes over."""
+        state, own = self._state, self._taken_over_by(group.tasks.values())
+        search = Backfill(state, group.policy.priority, group.age, group.service_id, own)
+
+        def is_gone(holder: Holder) -> bool:
+            return is_queued(holder) or search.is_expected_to_end(holder)
+
+        nodes = (state.by_id[node_id] for node_id in own.values())
+        return any(state.fit.has_room(without(info, is_gone), group) for info in nodes)
+
     def _new_backfill(self, waiting: Waiting, since: float, own: dict[str, str]) -> Backfill:
         group, groups = first_group(waiting), dict.fromkeys(group for group, _ in waiting)
         is_held_back = any(map(self._awaited_budget, groups))  # a gang may have several groups
-        return Backfill(
-            self._state, group.policy.priority, since, group.service_id, own, is_held_back
-        )
+        priority = group.policy.priority
+        return Backfill(self._state, priority, since, group.service_id, own, is_held_back)
 
     def _backfill(self, waiting: Waiting, own: dict[str, str]) -> Steps[dict[str, Reservation]]:
         """Return reservations for all these tasks, or no reservations at all.
@@ -454,15 +462,14 @@ class Reserving:
         state = self._state
         reservations = state.reservations
         for group in groups if found or reservations.reserved else ():
+            is_gang = group.policy.is_gang
             for task in list(group.tasks.values()):
                 reservation = found.get(task.id)
                 node_id = "" if reservation is None else reservation.node_id
                 if reservation is not None:
                     reservations.reserve(reservation)
                     self.note_owner(task)
-                elif keeps_others or (
-                    not group.policy.is_gang and reservations.is_in_force(task.id)
-                ):
+                elif keeps_others or (not is_gang and reservations.is_in_force(task.id)):
                     continue
                 elif task.id in reservations.reserved:
                     reservations.cancel(task.id)

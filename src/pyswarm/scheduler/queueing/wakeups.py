@@ -68,7 +68,7 @@ class Wakeups:
         """Return whether custom filters must be asked about the pending groups again, because tasks
         have changed or are about to be placed. Those groups are then served at their turn, as in a
         new scheduler."""
-        state, agenda = self._state, self._agenda
+        state, agenda, reserving = self._state, self._agenda, self._reserving
         may_change = self.seen != state.freed.end or agenda.due or agenda.preassigned_due
         if not (may_change and state.fit.filters_read_tasks):
             return False
@@ -79,7 +79,7 @@ class Wakeups:
             for pending in agenda.pending.values():
                 may_reserve = yield from self._may_reserve(pending, list(state.by_id.values()))
                 for group in pending.groups.values():
-                    if may_reserve or group._has_successors:  # they may take a predecessor's room
+                    if may_reserve or (group._has_successors and reserving.may_take_over(group)):
                         agenda.add(group)
         else:
             for task_id in list(agenda.preassigned_due):
