@@ -80,6 +80,22 @@ def test_a_reservation_counts_against_a_preemption_only_if_it_can_be_renewed(
     assert len(judge.world.active("later")) == victims
 
 
+@pytest.mark.parametrize("is_gang", [False, True])
+def test_a_task_that_needs_a_neighbour_of_lower_priority_takes_the_room_left_for_it(is_gang):
+    steps = (
+        ("create", "cache", Need(priority=-1, budget=1)),
+        ("create", "low", Need(cpus=6, replicas=2, priority=-1, budget=1)),
+        ("join", Machine("node-2", 3, 8, 0, "a")),
+        ("create", "drained", Need(cpus=3, is_gang=is_gang)),
+        ("change_node", "node-2", {"state": "drain"}),
+        ("rest",),
+        ("create", "app", Need(cpus=2, beside="cache")),
+        ("rest",),
+    )
+    judge = run("standalone", History((Machine("node-1", 8, 8, 0, "a"),), steps))
+    assert (judge.found, len(judge.world.active("app"))) == ({}, 1)
+
+
 def test_a_sticky_gang_exceeds_no_budget_for_room_that_only_some_members_would_get():
     steps = (
         ("create", "low", Need(cpus=6, replicas=2, priority=-1, budget=1)),

@@ -264,11 +264,8 @@ class Preemption:
                 yield from self._fill([(group, task) for task in tasks])
             group.counts = counts
             state.note_full_labels(group)
-        return {
-            id: None
-            for id, reservation in self.reservations.items()
-            if state.by_id[reservation.node_id].index not in state.sick
-        }
+        found = self.reservations.items()
+        return {id: None for id, one in found if state.by_id[one.node_id].index not in state.sick}
 
     def _fill(self, waiting: Waiting) -> Steps[None]:
         """Find room for each task, first on the node where it has room set aside already."""
@@ -378,10 +375,14 @@ class Preemption:
         """Return whether earlier tasks that wait for a budget would take the room of the victims,
         and leave these tasks too little even after further preemptions. Unlike
         :meth:`_are_awaited`, this looks at all victims together and at the order of the queue."""
-        state, held = self._state, self._earlier_held_back(first_group(waiting))
+        state, group = self._state, first_group(waiting)
+        held = self._earlier_held_back(group)
         # `_first_fit` ignores limits of replicas, under which a task may be unable to use the room.
         unlimited = (other for other in held.values() if not other.has_limits)
-        if not (earlier := sorted(unlimited, key=attrgetter("turn"))):
+        earlier = sorted(unlimited, key=attrgetter("turn"))
+        has_gang = any(one.policy.is_gang for one in (group, *earlier))
+        # `_loses_room` cannot tell which neighbours further preemptions would have to spare.
+        if not earlier or (self._may_need_neighbours(group) and not has_gang):
             return False
         rivals = [
             [
@@ -426,7 +427,8 @@ class Preemption:
                 later = without(info, lambda holder: isinstance(holder, Task) and is_job(holder))
                 if self._state.shapes.of(lifted.owner).fits(later):
                     info._put(lifted)
-        emptied = [without(info, self._may_preempt) for info in nodes]
+        needed = {id for one in self.reservations.values() for id in one.neighbours}
+        emptied = [without(n, lambda t: self._may_preempt(t) and t.id not in needed) for n in nodes]
         _, placed = yield from self._first_fit(emptied, waiting)
         return placed < (len(waiting) if first_group(waiting).policy.is_gang else 1)
 
@@ -515,9 +517,8 @@ class Preemption:
         answers: NodeAnswers[Vacancy] = self._answers.get("vacancies", group)
         answers.forget_grown(state)
         cached = yield from answers.catch_up(state, evaluate)
-        has_preferences = (
-            group.levels or group.policy.affinities or group.key[:2] in state.failures.penalties
-        )
+        has_failed = group.key[:2] in state.failures.penalties
+        has_preferences = group.levels or group.policy.affinities or has_failed
         vacancies: dict[int, Vacancy | None] = {}
         has_custom_order = not (state.spreads or self._packs)
         if has_preferences or has_custom_order or state.sick or group.full:
@@ -532,9 +533,8 @@ class Preemption:
                 # all nodes remain candidates.
                 vacancies |= cached
             vacancies |= {index: cached.get(index) for index in self._counts}
-        return vacancies | (
-            yield from self._uncached_vacancies(map(state.node_at, self._changed), group)
-        )
+        changed = map(state.node_at, self._changed)
+        return vacancies | (yield from self._uncached_vacancies(changed, group))
 
     def _uncached_vacancies(
         self, infos: Iterable[NodeInfo], group: TaskGroup
@@ -602,10 +602,8 @@ class Preemption:
         return Vacancy(trial, (), NO_VICTIM, (), (), vacancy.neighbours if vacancy else {})
 
     def _may_need_neighbours(self, group: TaskGroup) -> bool:
-        return bool(
-            group.shape.constrained_service
-            or (self._state.filters and self._state.fit.filters_read_tasks)
-        )
+        reads_tasks = self._state.filters and self._state.fit.filters_read_tasks
+        return bool(group.shape.constrained_service or reads_tasks)
 
     def _vacancy(self, info: NodeInfo, group: TaskGroup) -> Vacancy | None:
         """Return the node's vacancy for one more task, with the fewest and smallest victims."""
