@@ -94,11 +94,8 @@ class Reserving:
             yield False
             return
         search = Backfill(state, first.policy.priority, NEVER, first.service_id)
-        others = {
-            id: one
-            for id, one in reservations.tentative.items()
-            if one.service_id != first.service_id
-        }
+        tentative = reservations.tentative.items()
+        others = {id: one for id, one in tentative if one.service_id != first.service_id}
 
         def is_obstacle(reservation: Reservation) -> bool:
             if self._plugins.filter_reads.sees_cluster:
@@ -382,8 +379,13 @@ class Reserving:
         def is_gone(holder: Holder) -> bool:
             return is_queued(holder) or search.is_expected_to_end(holder)
 
-        nodes = (state.by_id[node_id] for node_id in own.values())
-        return any(state.fit.has_room(without(info, is_gone), group) for info in nodes)
+        before = group.counts, group.full
+        group.counts = state.counts_without(group.service_id, own)
+        state.note_full_labels(group)
+        trials = (without(state.by_id[node_id], is_gone) for node_id in own.values())
+        may_fit = any(state.fit.rejected_by(trial, group) is None for trial in trials)
+        group.counts, group.full = before
+        return may_fit
 
     def _new_backfill(self, waiting: Waiting, since: float, own: dict[str, str]) -> Backfill:
         group, groups = first_group(waiting), dict.fromkeys(group for group, _ in waiting)
