@@ -96,6 +96,55 @@ def test_a_task_that_needs_a_neighbour_of_lower_priority_takes_the_room_left_for
     assert (judge.found, len(judge.world.active("app"))) == ({}, 1)
 
 
+def test_a_task_that_needs_a_neighbour_preempts_again_beside_another_one():
+    steps = (
+        ("create", "cache", Need(replicas=2, per_node=1, priority=-1, budget=1)),
+        ("create", "low", Need(cpus=3, replicas=3, priority=-1, budget=1)),
+        ("join", Machine("node-3", 2, 8, 0, "a")),
+        ("create", "drained", Need(cpus=2)),
+        ("change_node", "node-3", {"state": "drain"}),
+        ("rest",),
+        ("create", "app", Need(cpus=2, beside="cache")),
+        ("rest",),
+    )
+    machines = Machine("node-1", 4, 8, 0, "a"), Machine("node-2", 4, 8, 0, "a")
+    judge = run("standalone", History(machines, steps))
+    assert len(judge.world.active("app")) == 1
+
+
+def test_a_task_that_needs_a_neighbour_exceeds_no_budget_for_an_earlier_gang():
+    steps = (
+        ("create", "cache", Need()),
+        ("create", "low", Need(cpus=4, replicas=2, priority=-1, budget=1)),
+        ("join", Machine("node-2", 3, 8, 0, "a")),
+        ("create", "drained", Need(cpus=3, is_gang=True)),
+        ("change_node", "node-2", {"state": "drain"}),
+        ("rest",),
+        ("create", "app", Need(cpus=2, beside="cache")),
+        ("rest",),
+    )
+    judge = run("standalone", History((Machine("node-1", 5, 8, 0, "a"),), steps))
+    assert (judge.found, judge.counts["preemptions"]) == ({}, 0)
+
+
+def test_a_reservation_that_only_a_services_end_could_renew_holds_back_no_preemption():
+    steps = (
+        ("create", "staying", Need()),
+        ("create", "job", Need(mode="replicated-job")),
+        ("create", "low", Need(cpus=4, replicas=2, priority=-1, budget=1)),
+        ("join", Machine("node-2", 5, 8, 0, "a")),
+        ("create", "drained", Need(cpus=5)),
+        ("change_node", "node-2", {"state": "drain"}),
+        ("rest",),
+        ("create", "middle", Need(cpus=3)),
+        ("rest",),
+        ("create", "later", Need()),
+        ("rest",),
+    )
+    judge = run("standalone", History((Machine("node-1", 8, 8, 0, "a"),), steps))
+    assert (judge.found, len(judge.world.active("later"))) == ({}, 1)
+
+
 def test_a_sticky_gang_exceeds_no_budget_for_room_that_only_some_members_would_get():
     steps = (
         ("create", "low", Need(cpus=6, replicas=2, priority=-1, budget=1)),
