@@ -3,7 +3,7 @@
 from collections import Counter
 
 import pytest
-from hypothesis import given, settings, strategies as st
+from hypothesis import example, given, settings, strategies as st
 
 from pyswarm import service_spec
 from pyswarm.scheduler import Weighted
@@ -53,10 +53,13 @@ def test_spread_replicas_stay_even(nodes, replicas, updates, rules, others, is_w
 
 @settings(max_examples=40)
 @given(st.sampled_from(["binpack", "least-fragmentation"]), st.integers(2, 12), UPDATES)
+@example("binpack", 5, [("start-first", 2)])
 def test_packed_replicas_use_only_the_nodes_that_old_and_new_tasks_need(
     strategy, replicas, updates
 ):
-    overlap = max(parallelism or replicas for _, parallelism in updates)
+    # As in Swarm, a start-first batch begins while the old tasks of the previous one are stopping.
+    batches = {"stop-first": 1, "start-first": 2}
+    overlap = max(batches[order] * parallelism or replicas for order, parallelism in updates)
     for slots in placements(8, updates, strategy, cpus=4, replicas=replicas, reserve_cpu=1):
         assert len(set(slots.values())) <= -(-(replicas + overlap) // 4)
 
