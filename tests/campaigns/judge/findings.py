@@ -236,8 +236,8 @@ class Judge:
                 self.report("victim-returns", f"{show(victim)} was stopped for {winner}")
 
     def _is_diverted(self, victim, winner):
-        """Return whether a higher priority has left its reservation for the victim's room, or an
-        earlier task, which a custom filter or the victim's budget held, waits there for a job."""
+        """Return whether a higher priority has left its reservation for the victim's room, or a
+        custom filter counts the reservation of an earlier task that waits there for a job."""
         world, node_id = self.world, victim.node_id
         priority = world.needs[winner].priority
         if any(t.node_id == node_id and world.need(t).priority > priority for t in self._diverted):
@@ -247,7 +247,7 @@ class Judge:
             t for t in world.waiting() if t.reserved_on == node_id and t.service_name != winner
         )
         has_rival = any(world.need(task).priority >= priority for task in rivals)
-        return bool(world.filter or world.need(victim).budget) and has_job and has_rival
+        return bool(world.filter) and has_job and has_rival
 
     def _lost_licence(self, victim, winner):
         """Return whether the victim's licence went to an earlier task that could not preempt it,
