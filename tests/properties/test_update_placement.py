@@ -51,16 +51,19 @@ def test_spread_replicas_stay_even(nodes, replicas, updates, rules, others, is_w
         assert max(counts) - min(counts) <= 1
 
 
+# As in Swarm, only a delay keeps a start-first batch from beginning while the old tasks of the
+# previous one are still stopping.
+@pytest.mark.parametrize(("delay", "start_first_batches"), [(60, 1), (0, 2)])
 @settings(max_examples=40)
 @given(st.sampled_from(["binpack", "least-fragmentation"]), st.integers(2, 12), UPDATES)
-@example("binpack", 5, [("start-first", 2)])
+@example(strategy="binpack", replicas=5, updates=[("start-first", 2)])
 def test_packed_replicas_use_only_the_nodes_that_old_and_new_tasks_need(
-    strategy, replicas, updates
+    delay, start_first_batches, strategy, replicas, updates
 ):
-    # As in Swarm, a start-first batch begins while the old tasks of the previous one are stopping.
-    batches = {"stop-first": 1, "start-first": 2}
+    batches = {"stop-first": 1, "start-first": start_first_batches}
     overlap = max(batches[order] * parallelism or replicas for order, parallelism in updates)
-    for slots in placements(8, updates, strategy, cpus=4, replicas=replicas, reserve_cpu=1):
+    keywords = {"replicas": replicas, "reserve_cpu": 1, "update_delay": delay}
+    for slots in placements(8, updates, strategy, cpus=4, **keywords):
         assert len(set(slots.values())) <= -(-(replicas + overlap) // 4)
 
 
