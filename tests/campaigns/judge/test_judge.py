@@ -24,19 +24,41 @@ def test_a_custom_rule_holds_like_a_built_in_one(seed, filter):
     check("standalone", history_of("standalone", 8 * seed + 1, filter))
 
 
+def after_drain(cpus, running, drained, **later):
+    """Judge nodes with these CPUs, on which ``drained`` must wait for a budget of the ``running``
+    services after its own node was drained. The ``later`` services then arrive one by one."""
+    machines = tuple(Machine(f"node-{n}", count, 8, 0, "a") for n, count in enumerate(cpus, 1))
+    steps = [
+        *(("create", name, need) for name, need in running.items()),
+        ("join", Machine("node-9", drained.cpus * drained.replicas, 8, 0, "a")),
+        ("create", "drained", drained),
+        ("change_node", "node-9", {"state": "drain"}),
+        ("rest",),
+    ]
+    for name, need in later.items():
+        steps += ("create", name, need), ("rest",)
+    return run("standalone", History(machines, tuple(steps)))
+
+
+def protected(cpus, replicas=2, **keys):
+    return Need(cpus=cpus, replicas=replicas, priority=-1, budget=1, **keys)
+
+
+def job(cpus):
+    return Need(cpus=cpus, mode="replicated-job")
+
+
 @pytest.mark.parametrize(("cpus", "victims"), [(4, 0), (5, 1)])
 def test_a_budget_is_not_exceeded_for_room_that_an_earlier_task_would_take(cpus, victims):
-    steps = (
-        ("create", "low", Need(cpus=4, replicas=2, priority=-1, budget=1)),
-        ("join", Machine("node-2", 3, 8, 0, "a")),
-        ("create", "drained", Need(cpus=3)),
-        ("change_node", "node-2", {"state": "drain"}),
-        ("rest",),
-        ("create", "later", Need(cpus=2)),
-        ("rest",),
-    )
-    judge = run("standalone", History((Machine("node-1", cpus, 8, 0, "a"),), steps))
+    judge = after_drain([cpus], {"low": protected(4)}, Need(cpus=3), later=Need(cpus=2))
     assert (judge.found, judge.counts["preemptions"]) == ({}, victims)
+
+
+@pytest.mark.xfail(strict=True, reason="preemption does not foresee new reservations")
+def test_a_budget_is_not_exceeded_for_room_that_an_earlier_task_would_reserve():
+    running = {"job": job(2), "low": protected(5)}
+    judge = after_drain([8], running, Need(cpus=4, replicas=2), later=Need(cpus=2))
+    assert (judge.found, judge.counts["preemptions"]) == ({}, 0)
 
 
 @pytest.mark.parametrize("is_gang", [False, True])
@@ -44,17 +66,9 @@ def test_a_budget_is_not_exceeded_for_room_that_an_earlier_task_would_take(cpus,
 def test_a_later_reservation_does_not_keep_an_earlier_task_from_a_victims_room(
     cpus, victims, is_gang
 ):
-    steps = (
-        ("create", "job", Need(cpus=2, mode="replicated-job")),
-        ("create", "low", Need(cpus=cpus - 3, replicas=2, priority=-1, budget=1)),
-        ("join", Machine("node-2", 4, 8, 0, "a")),
-        ("create", "drained", Need(cpus=4, is_gang=is_gang)),
-        ("change_node", "node-2", {"state": "drain"}),
-        ("rest",),
-        ("create", "later", Need(cpus=2, replicas=2, is_sticky=True)),
-        ("rest",),
-    )
-    judge = run("standalone", History((Machine("node-1", cpus, 8, 0, "a"),), steps))
+    running = {"job": job(2), "low": protected(cpus - 3)}
+    later = Need(cpus=2, replicas=2, is_sticky=True)
+    judge = after_drain([cpus], running, Need(cpus=4, is_gang=is_gang), later=later)
     assert (judge.found, judge.counts["preemptions"]) == ({}, victims)
 
 
@@ -63,114 +77,46 @@ def test_a_later_reservation_does_not_keep_an_earlier_task_from_a_victims_room(
 def test_a_reservation_counts_against_a_preemption_only_if_it_can_be_renewed(
     middle, victims, is_gang
 ):
-    steps = (
-        ("create", "job", Need(cpus=2, mode="replicated-job")),
-        ("create", "low", Need(cpus=4, replicas=2, priority=-1, budget=1)),
-        ("join", Machine("node-2", 5, 8, 0, "a")),
-        ("create", "drained", Need(cpus=5, is_gang=is_gang)),
-        ("change_node", "node-2", {"state": "drain"}),
-        ("rest",),
-        ("create", "middle", Need(cpus=middle)),
-        ("rest",),
-        ("create", "later", Need(cpus=1)),
-        ("rest",),
-    )
-    judge = run("standalone", History((Machine("node-1", 8, 8, 0, "a"),), steps))
+    running, drained = {"job": job(2), "low": protected(4)}, Need(cpus=5, is_gang=is_gang)
+    judge = after_drain([8], running, drained, middle=Need(cpus=middle), later=Need())
     assert (judge.found, judge.counts["preemptions"]) == ({}, victims)
     assert len(judge.world.active("later")) == victims
 
 
+def test_a_reservation_that_only_a_services_end_could_renew_holds_back_no_preemption():
+    running = {"staying": Need(), "job": job(1), "low": protected(4)}
+    judge = after_drain([8], running, Need(cpus=5), middle=Need(cpus=3), later=Need())
+    assert (judge.found, len(judge.world.active("later"))) == ({}, 1)
+
+
 @pytest.mark.parametrize("is_gang", [False, True])
 def test_a_task_that_needs_a_neighbour_of_lower_priority_takes_the_room_left_for_it(is_gang):
-    steps = (
-        ("create", "cache", Need(priority=-1, budget=1)),
-        ("create", "low", Need(cpus=6, replicas=2, priority=-1, budget=1)),
-        ("join", Machine("node-2", 3, 8, 0, "a")),
-        ("create", "drained", Need(cpus=3, is_gang=is_gang)),
-        ("change_node", "node-2", {"state": "drain"}),
-        ("rest",),
-        ("create", "app", Need(cpus=2, beside="cache")),
-        ("rest",),
-    )
-    judge = run("standalone", History((Machine("node-1", 8, 8, 0, "a"),), steps))
+    running = {"cache": protected(1, replicas=1), "low": protected(6)}
+    app = Need(cpus=2, beside="cache")
+    judge = after_drain([8], running, Need(cpus=3, is_gang=is_gang), app=app)
     assert (judge.found, len(judge.world.active("app"))) == ({}, 1)
 
 
 def test_a_task_that_needs_a_neighbour_preempts_again_beside_another_one():
-    steps = (
-        ("create", "cache", Need(replicas=2, per_node=1, priority=-1, budget=1)),
-        ("create", "low", Need(cpus=3, replicas=3, priority=-1, budget=1)),
-        ("join", Machine("node-3", 2, 8, 0, "a")),
-        ("create", "drained", Need(cpus=2)),
-        ("change_node", "node-3", {"state": "drain"}),
-        ("rest",),
-        ("create", "app", Need(cpus=2, beside="cache")),
-        ("rest",),
-    )
-    machines = Machine("node-1", 4, 8, 0, "a"), Machine("node-2", 4, 8, 0, "a")
-    judge = run("standalone", History(machines, steps))
+    running = {"cache": protected(1, per_node=1), "low": protected(3, replicas=3)}
+    judge = after_drain([4, 4], running, Need(cpus=2), app=Need(cpus=2, beside="cache"))
     assert len(judge.world.active("app")) == 1
 
 
 def test_a_task_that_needs_a_neighbour_exceeds_no_budget_for_an_earlier_gang():
-    steps = (
-        ("create", "cache", Need()),
-        ("create", "low", Need(cpus=4, replicas=2, priority=-1, budget=1)),
-        ("join", Machine("node-2", 3, 8, 0, "a")),
-        ("create", "drained", Need(cpus=3, is_gang=True)),
-        ("change_node", "node-2", {"state": "drain"}),
-        ("rest",),
-        ("create", "app", Need(cpus=2, beside="cache")),
-        ("rest",),
-    )
-    judge = run("standalone", History((Machine("node-1", 5, 8, 0, "a"),), steps))
+    running, app = {"cache": Need(), "low": protected(4)}, Need(cpus=2, beside="cache")
+    judge = after_drain([5], running, Need(cpus=3, is_gang=True), app=app)
     assert (judge.found, judge.counts["preemptions"]) == ({}, 0)
 
 
-def test_a_reservation_that_only_a_services_end_could_renew_holds_back_no_preemption():
-    steps = (
-        ("create", "staying", Need()),
-        ("create", "job", Need(mode="replicated-job")),
-        ("create", "low", Need(cpus=4, replicas=2, priority=-1, budget=1)),
-        ("join", Machine("node-2", 5, 8, 0, "a")),
-        ("create", "drained", Need(cpus=5)),
-        ("change_node", "node-2", {"state": "drain"}),
-        ("rest",),
-        ("create", "middle", Need(cpus=3)),
-        ("rest",),
-        ("create", "later", Need()),
-        ("rest",),
-    )
-    judge = run("standalone", History((Machine("node-1", 8, 8, 0, "a"),), steps))
-    assert (judge.found, len(judge.world.active("later"))) == ({}, 1)
-
-
 def test_a_sticky_gang_exceeds_no_budget_for_room_that_only_some_members_would_get():
-    steps = (
-        ("create", "low", Need(cpus=6, replicas=2, priority=-1, budget=1)),
-        ("join", Machine("node-2", 3, 8, 0, "a")),
-        ("create", "drained", Need(cpus=3)),
-        ("change_node", "node-2", {"state": "drain"}),
-        ("rest",),
-        ("create", "later", Need(cpus=2, replicas=3, is_gang=True, is_sticky=True)),
-        ("rest",),
-    )
-    judge = run("standalone", History((Machine("node-1", 8, 8, 0, "a"),), steps))
+    later = Need(cpus=2, replicas=3, is_gang=True, is_sticky=True)
+    judge = after_drain([8], {"low": protected(6)}, Need(cpus=3), later=later)
     assert (judge.found, judge.counts["preemptions"]) == ({}, 0)
 
 
 def test_a_task_that_loses_its_victims_room_to_an_earlier_one_takes_the_next_victim():
-    steps = (
-        ("create", "low", Need(cpus=4, replicas=3, priority=-1, budget=1)),
-        ("join", Machine("node-3", 3, 8, 0, "a")),
-        ("create", "drained", Need(cpus=3)),
-        ("change_node", "node-3", {"state": "drain"}),
-        ("rest",),
-        ("create", "later", Need(cpus=2)),
-        ("rest",),
-    )
-    machines = Machine("node-1", 4, 8, 0, "a"), Machine("node-2", 4, 8, 0, "a")
-    judge = run("standalone", History(machines, steps))
+    judge = after_drain([4, 4], {"low": protected(4, replicas=3)}, Need(cpus=3), later=Need(cpus=2))
     assert (judge.found, len(judge.world.active("later"))) == ({}, 1)
 
 
