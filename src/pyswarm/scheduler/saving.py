@@ -6,6 +6,7 @@ order, because that breaks ties. :mod:`~pyswarm.scheduler.queueing.progress` sav
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import attrs
@@ -14,16 +15,13 @@ from pyswarm.model.encoding import saved
 from pyswarm.model.labels import FrozenDict
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.settings.policies import Policy
+from pyswarm.scheduler.base.steps import TASK_WORK, Steps
 from pyswarm.scheduler.matching.shape import TUNNELS, PluginNeed
 from pyswarm.scheduler.tracking.state import ClusterState
 
 
 def fields_of(state: ClusterState) -> dict[str, object]:
     """Return the state as JSON data."""
-    waiting = [task for group in state.waiting.groups.values() for task in group.tasks.values()]
-    known = [*state.tasks.values(), *waiting, *state.waiting.preassigned.values()]
-    tasks = {task.id: task for task in known}
-    ended = [task for id, task in state.reservations.owners.items() if id not in tasks]
     return {
         "networks": {
             id: list(map(attrs.astuple, needs)) for id, needs in state.shapes.drivers.items()
@@ -36,11 +34,37 @@ def fields_of(state: ClusterState) -> dict[str, object]:
         "policies": {id: attrs.asdict(policy) for id, policy in state.settings.policies.items()},
         "slot_nodes": state.settings.slot_nodes,
         "failures": state.failures.by_task,
-        "tasks": [
-            saved.to_text(task)
-            for task in (*tasks.values(), *ended, *state.agenda.to_shut_down.values())
-        ],
+        "tasks": list(map(saved.to_text, all_tasks(state))),
     }
+
+
+def all_tasks(state: ClusterState) -> list[Task]:
+    """Return the tasks that are placed, that wait, or that keep room."""
+    waiting = [task for group in state.waiting.groups.values() for task in group.tasks.values()]
+    known = [*state.tasks.values(), *waiting, *state.waiting.preassigned.values()]
+    tasks = {task.id: task for task in known}
+    ended = [task for id, task in state.reservations.owners.items() if id not in tasks]
+    return [*tasks.values(), *ended, *state.agenda.to_shut_down.values()]
+
+
+def copy_state(source: ClusterState, state: ClusterState, tasks: Iterable[Task]) -> Steps[None]:
+    """Fill an empty state with ``tasks``, and with the nodes and services of another state."""
+    settings = source.settings
+    state.shapes.drivers |= source.shapes.drivers
+    state.settings.format, state.settings.updating = settings.format, dict(settings.updating)
+    state.settings.infers_policies = False  # the source has done that
+    for info in filter(None, source.nodes):
+        state.upsert_node(info.node)
+        yield TASK_WORK
+    for id, labels in settings.labels.items():
+        state.settings.add(id, labels, is_global_job=id in settings.global_jobs)
+    for id, policy in settings.policies.items():
+        state.set_policy(id, policy, settings.slot_nodes.get(id, ()))
+    for task_id, events in source.failures.by_task.items():
+        state.failures.add(task_id, events)
+    for task in tasks:
+        state.upsert_task(task)
+        yield TASK_WORK
 
 
 def restore(state: ClusterState, fields: dict[str, Any]) -> dict[str, Task]:

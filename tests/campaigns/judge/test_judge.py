@@ -54,7 +54,6 @@ def test_a_budget_is_not_exceeded_for_room_that_an_earlier_task_would_take(cpus,
     assert (judge.found, judge.counts["preemptions"]) == ({}, victims)
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="new reservations are not foreseen")
 def test_a_budget_is_not_exceeded_for_room_that_an_earlier_task_would_reserve():
     running = {"job": job(2), "low": protected(5)}
     judge = after_drain([8], running, Need(cpus=4, replicas=2), later=Need(cpus=2))

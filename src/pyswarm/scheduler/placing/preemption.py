@@ -8,7 +8,8 @@ frees enough room. A gang is one victim, which frees room on all its nodes.
 A victim is *protected* if stopping it would exceed its service's budget. Protected tasks are put
 back before all others, and a node that needs such a victim is used only if no other node has room.
 A task that results from planned work never uses such a node, and waits instead. So does a task
-whose room would go to an earlier task that waits in this way.
+whose room would go to an earlier task that waits in this way. Where that is not evident, a trial
+run of the queue decides.
 
 Apart from that, the best node is the node whose most important victim has the lowest priority, so a
 node that needs no victims comes first. Ties are broken by the service's placement preferences,
@@ -32,8 +33,9 @@ Rarely, a victim is still stopped needlessly:
 * Another slot frees its kept room just after the victim was chosen, and
   :mod:`~pyswarm.scheduler.placing.sparing` cannot take the preemption back.
 * With custom filters or a limit of replicas, a job's later task reserves the room for which another
-  task has just preempted. So can an earlier task that waits on that node for a job to end, if it
-  has waited for a budget or if there are custom filters.
+  task has just preempted. So can an earlier task that waits on that node for a job to end, if
+  there are custom filters, or if it waits for a budget that the victim does not exceed.
+* The victims end one by one, and an earlier task therefore takes other room than in the trial run.
 * Under a limit across nodes, an earlier task that could not preempt the victim itself takes the
   licence that the victim has freed.
 """
@@ -52,7 +54,7 @@ from pyswarm.model.settings.budgets import Budget, available_slots
 from pyswarm.scheduler.base.steps import SCORE_WORK, Steps
 from pyswarm.scheduler.matching.filters import FILTERS
 from pyswarm.scheduler.matching.group import TaskGroup, is_job, is_planned, queued_at
-from pyswarm.scheduler.matching.node import NodeInfo, holders, queued_on, without
+from pyswarm.scheduler.matching.node import NodeInfo, holders, without
 from pyswarm.scheduler.matching.reservation import (
     Holder,
     Reservation,
@@ -177,25 +179,31 @@ class Preemption:
         self._is_volatile = False  # whether a victim's cost depends on tasks on other nodes
         self._packs = type(state.strategy) is BinPack
         self._respects_budgets = True  # whether tasks of planned work avoid protected victims
-        self._gives_way = False  # whether the other tasks avoid them too
+        self._giving_way: Collection[str] = ()  # the ids of other tasks that avoid them too
 
     def search(self, waiting: Waiting, own_nodes: Sequence[NodeInfo]) -> Steps[None]:
         """Find room for as many tasks as possible, in their order."""
         self._changed = dict.fromkeys(info.index for info in own_nodes)
         with self._state.cluster._assuming(self._future_node):
             yield from self._choose_victims(waiting)
-        exceeds_budget = any(victim.priority > self._priority for victim in self.victims)
-        may_give_way = exceeds_budget and self._respects_budgets and not self._gives_way
-        if may_give_way and (yield from self._loses_room_to_earlier(waiting)):
-            self._gives_way, self.victims, self._stopped = True, [], {}
-            yield from self.search(waiting, own_nodes)
-        elif self.held_back and first_group(waiting).policy.is_gang:
+        if self.held_back and first_group(waiting).policy.is_gang:
             # A gang that lacks room even beyond the budgets does not wait for a budget.
             unbounded = Preemption(self._state, self._answers, self._priority, self._own)
             unbounded._respects_budgets = False
             yield from unbounded.search(waiting, own_nodes)
             if len(unbounded.reservations) < len(waiting):
                 self.held_back = {}
+
+    def may_exceed_budget_in_vain(self, waiting: Waiting) -> bool:
+        """Return whether the victims exceed a budget while earlier tasks wait for one. Those tasks
+        get their turn first once the victims have stopped."""
+        exceeds_budget = any(victim.priority > self._priority for victim in self.victims)
+        return exceeds_budget and bool(self._earlier_held_back(first_group(waiting)))
+
+    def give_way(self, task_ids: Collection[str]) -> None:
+        """Drop the victims, and have these tasks exceed no budget in the next :meth:`search`."""
+        self._giving_way = task_ids
+        self._abandon()
 
     def _choose_victims(self, waiting: Waiting) -> Steps[None]:
         yield from self._fill(waiting)
@@ -247,7 +255,7 @@ class Preemption:
         victims, self.victims = self.victims, []
         self.victims = list(self._with_protection(victims))
         protected = [victim for victim in self.victims if victim.priority > self._priority]
-        must_wait = self._gives_way or any(is_planned(task) for _, task in waiting)
+        must_wait = self._giving_way or any(is_planned(task) for _, task in waiting)
         if protected and must_wait and self._respects_budgets:
             name = task_of(protected[0].tasks[0]).service_name
             self.held_back = {task.id: name for _, task in waiting}
@@ -357,7 +365,8 @@ class Preemption:
         """
         if not self._respects_budgets:
             return False
-        return self._gives_way or is_planned(task) or self._are_awaited(vacancies, group)
+        gives_way = task.id in self._giving_way
+        return gives_way or is_planned(task) or self._are_awaited(vacancies, group)
 
     def _earlier_held_back(self, group: TaskGroup) -> dict[str, TaskGroup]:
         """Return the tasks ahead of ``group`` that wait for a budget, each with its group."""
@@ -370,30 +379,6 @@ class Preemption:
             and other.turn < group.turn
             and not state.reservations.is_imminent(id)  # it has found room since
         }
-
-    def _loses_room_to_earlier(self, waiting: Waiting) -> Steps[bool]:
-        """Return whether earlier tasks that wait for a budget would take the room of the victims,
-        and leave these tasks too little even after further preemptions. Unlike
-        :meth:`_are_awaited`, this looks at all victims together and at the order of the queue."""
-        state, group = self._state, first_group(waiting)
-        held = self._earlier_held_back(group)
-        # `_first_fit` ignores limits of replicas, under which a task may be unable to use the room.
-        unlimited = (other for other in held.values() if not other.has_limits)
-        earlier = sorted(unlimited, key=attrgetter("turn"))
-        has_gang = any(one.policy.is_gang for one in (group, *earlier))
-        # `_loses_room` cannot tell which neighbours further preemptions would have to spare.
-        if not earlier or (self._may_need_neighbours(group) and not has_gang):
-            return False
-        rivals = [
-            [
-                (other, task)
-                for other in state.waiting.groups_of(service_id)
-                for task in other.tasks.values()
-                if other.policy.is_gang or task.id in held
-            ]
-            for service_id in dict.fromkeys(other.service_id for other in earlier)
-        ]
-        return (yield from self._loses_room(waiting, rivals, state.by_id.values()))
 
     def loses_room_to_successors(self, waiting: Waiting, evicted: Iterable[Task]) -> Steps[bool]:
         """Return whether the successors of earlier victims, which are not reported yet, would be
@@ -420,15 +405,7 @@ class Preemption:
                 nodes = filled
         if nodes is untouched:
             return False
-        served = {one.id for info in nodes for one in queued_on(info)}
-        for before, info in zip(untouched, nodes, strict=True):
-            for lifted in (one for one in queued_on(before) if one.id not in served):
-                # A task that has found no room renews its reservation if only jobs are in its way.
-                later = without(info, lambda holder: isinstance(holder, Task) and is_job(holder))
-                if self._state.shapes.of(lifted.owner).fits(later):
-                    info._put(lifted)
-        needed = {id for one in self.reservations.values() for id in one.neighbours}
-        emptied = [without(n, lambda t: self._may_preempt(t) and t.id not in needed) for n in nodes]
+        emptied = [without(info, self._may_preempt) for info in nodes]
         _, placed = yield from self._first_fit(emptied, waiting)
         return placed < (len(waiting) if first_group(waiting).policy.is_gang else 1)
 
@@ -437,23 +414,12 @@ class Preemption:
     ) -> Steps[tuple[list[NodeInfo], int]]:
         """Return copies of the nodes on which the tasks have reserved anew, and how many fit."""
         ids, remaining, filled = {task.id for _, task in tasks}, list(tasks), []
-        state, turn = self._state, first_group(tasks).turn
-
-        def is_later(holder: Holder) -> bool:
-            task = task_of(holder)  # the members of a gang may have several turns
-            return is_queued(holder) and task.id not in ids and state.waiting.turn_of(task) > turn
-
         for info in nodes:
             trial = without(info, lambda holder: is_queued(holder) and task_of(holder).id in ids)
             unplaced = []
             for group, task in remaining:
-                # Later reservations are lifted at a task's turn, so it may take their room.
-                has_later = any(map(is_later, trial._reservations.values()))
-                for seen in (trial, without(trial, is_later)) if has_later else (trial,):
-                    if group.shape.admits(seen) and state.fit.has_room(seen, group):
-                        seen._put(reservation_for(task, seen))
-                        trial = seen
-                        break
+                if group.shape.admits(trial) and self._state.fit.has_room(trial, group):
+                    trial._put(reservation_for(task, trial))
                 else:
                     unplaced.append((group, task))
             yield search_work(info) + len(remaining)

@@ -7,7 +7,7 @@ They reserve the room of stopping tasks and of preempted tasks
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import chain, groupby
 from math import inf
@@ -53,6 +53,7 @@ class Reserving:
     """The part of a turn that follows when no node has room.
 
     ``unpark(group)`` adds parked tasks to a pending group, and returns whether there were any.
+    ``foresee()`` returns the ids of the tasks that still wait after a trial run of the queue.
     """
 
     def __init__(
@@ -61,9 +62,12 @@ class Reserving:
         answers: SharedAnswers,
         rewrites: Rewrites,
         unpark: Callable[[TaskGroup], bool],
+        foresee: Callable[[], Steps[Collection[str]]],
     ) -> None:
         self._state, self._agenda, self._plugins = state, state.agenda, state.plugins
         self._answers, self._rewrites, self._unpark = answers, rewrites, unpark
+        self._foresee = foresee
+        self.is_trial: bool = False  # whether this serves such a run, which starts no further one
         # An upper bound for the queue position of any task that has a reservation.
         self.last_reserved: Turn | None = None
         self.first_jobs: dict[tuple[Needs, int], str] = {}
@@ -162,8 +166,7 @@ class Reserving:
         own = self._taken_over_by(task for _, task in waiting)
         is_ready = is_unfinished = has_rest_of_job = False
         if waiting and (may_preempt or own):
-            search = Preemption(state, self._answers, self._rank(groups[0]), own)
-            yield from search.search(waiting, [state.by_id[node_id] for node_id in own.values()])
+            search = yield from self._search_victims(waiting, self._rank(groups[0]), own)
             self._agenda.hold_back(search.held_back)
             is_ready = len(search.reservations) == len(waiting)
             # Room for three members of a gang of four would stop its victims for nothing.
@@ -211,6 +214,20 @@ class Reserving:
         if is_cut_short and (is_ready or is_unfinished or has_rest_of_job):
             self._agenda.renew_reservations()  # more tasks may follow in the next call
         return is_ready
+
+    def _search_victims(
+        self, waiting: Waiting, priority: int, own: dict[str, str]
+    ) -> Steps[Preemption]:
+        """Return a finished search that exceeds no budget for a task that would not start."""
+        search = Preemption(self._state, self._answers, priority, own)
+        own_nodes = [self._state.by_id[node_id] for node_id in own.values()]
+        yield from search.search(waiting, own_nodes)
+        if not self.is_trial and search.may_exceed_budget_in_vain(waiting):
+            unplaced = yield from self._foresee()
+            if any(id in unplaced for id in search.reservations):
+                search.give_way(unplaced)
+                yield from search.search(waiting, own_nodes)
+        return search
 
     def _awaits_successors(self, search: Preemption, waiting: Waiting) -> Steps[bool]:
         """Put a preemption off until the next call, and return True, if the successors of earlier
