@@ -32,7 +32,7 @@ from pyswarm.model.settings.code import CODE_ROOT, is_part, is_part_name, parts_
 from pyswarm.model.settings.env_secrets import TARGET_PREFIX, env_secrets_of, variable_of
 from pyswarm.model.settings.functions import service_command
 from pyswarm.model.settings.host_ports import fixed_host_ports
-from pyswarm.model.settings.local_volumes import writes_local_data
+from pyswarm.model.settings.local_volumes import written_volumes
 from pyswarm.model.settings.probes import parse_ready
 from pyswarm.model.settings.shares import parse_reservation
 from pyswarm.model.specs import (
@@ -419,7 +419,7 @@ def _auto_order(spec: ServiceSpec, options: Options, key: str) -> UpdateOrder:
     is_exclusive = (
         options.get("max_replicas_per_node", spec.task.placement.max_replicas)
         or fixed_host_ports(_endpoint(spec, options, key))
-        or writes_local_data(TaskSpec(container=container))
+        or written_volumes(TaskSpec(container=container))
     )
     return UpdateOrder.STOP_FIRST if is_exclusive else UpdateOrder.START_FIRST
 

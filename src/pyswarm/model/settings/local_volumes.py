@@ -35,12 +35,10 @@ def named_local_volumes(spec: TaskSpec) -> list[str]:
     return [mount.source for mount in _named_local_mounts(spec)]
 
 
-def writes_local_data(spec: TaskSpec) -> bool:
-    """Return whether a task can write to one of these volumes, and that volume is on a disk."""
-    return any(
-        not mount.read_only and _file_system(mount) not in ("tmpfs", "ramfs")
-        for mount in _named_local_mounts(spec)
-    )
+def written_volumes(spec: TaskSpec) -> list[str]:
+    """Return those of these volumes to which a task can write, and which are on a disk."""
+    mounts = (mount for mount in _named_local_mounts(spec) if not mount.read_only)
+    return [mount.source for mount in mounts if _file_system(mount) not in ("tmpfs", "ramfs")]
 
 
 def written_host_paths(spec: TaskSpec) -> list[str]:

@@ -17,7 +17,7 @@ from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.encoding.format_gates import STICKY_VOLUMES_FORMAT
 from pyswarm.model.objects import Task
 from pyswarm.model.settings.budgets import MAX_UNAVAILABLE, max_unavailable
-from pyswarm.model.settings.local_volumes import writes_local_data
+from pyswarm.model.settings.local_volumes import written_volumes
 from pyswarm.model.specs import (
     Global,
     GlobalJob,
@@ -94,7 +94,13 @@ def _has_sticky_volume(spec: ServiceSpec) -> bool:
     container = spec.task.container
     if container is None or not container.mounts or STICKY in spec.labels:
         return False
-    return isinstance(spec.mode, Replicated) and writes_local_data(spec.task)
+    return isinstance(spec.mode, Replicated) and bool(written_volumes(spec.task))
+
+
+def kept_volumes(spec: ServiceSpec) -> tuple[str, ...]:
+    """Return the volumes to which a sticky service writes. A template names none in particular."""
+    names = dict.fromkeys(name for name in written_volumes(spec.task) if "{{" not in name)
+    return tuple(names) if names and policy_of(spec).is_sticky else ()
 
 
 def is_sticky_by_label(spec: ServiceSpec) -> bool:

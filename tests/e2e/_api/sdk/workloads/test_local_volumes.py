@@ -50,6 +50,80 @@ def test_a_task_that_never_ran_passes_the_node_on():
     assert nodes_of_db({"constraints": ["node.hostname==typo"]}, {}) == "a"
 
 
+def nodes_beside_writers(*writers, **keywords):
+    """Return the nodes of a new service, after the writers have run on their busy nodes."""
+    nodes = [placement.node("a", cpus=4), placement.node("b", cpus=4)]
+    specs = [
+        service_spec(f"db{index}", **{"image": "db", "mounts": ["rows:/data"], **writer})
+        for index, writer in enumerate(writers)
+    ]
+    fleet = placement.fleet(nodes, specs).settled().add(placement.node("c", cpus=8)).settled()
+    spec = service_spec("other", **{"image": "tar", "mounts": ["rows:/data"], **keywords})
+    return "".join(row.node for row in fleet.deploy(spec).plan.assignments)
+
+
+ON_A, ON_B = ({"constraints": [f"node.hostname=={name}"]} for name in "ab")
+JOB = {"mode": "replicated-job"}
+
+
+@pytest.mark.parametrize(
+    ("keywords", "nodes"),
+    [
+        (JOB, "a"),
+        ({"mounts": ["rows:/data:ro"], "replicas": 2}, "aa"),
+        ({"mounts": ["rows:/data:ro"], "sticky": False}, "c"),
+        ({**JOB, "mounts": ["other:/data"]}, "c"),
+        ({**JOB, "reserve_cpu": 5}, "c"),
+        ({**JOB, **ON_B}, "b"),
+        ({}, "c"),  # two databases must not open the same files
+    ],
+)
+def test_a_job_or_reader_starts_where_a_database_keeps_the_volume(keywords, nodes):
+    busy = {**ON_B, "mounts": []}
+    assert nodes_beside_writers(ON_A, busy, **keywords) == nodes
+
+
+@pytest.mark.parametrize(
+    "writers",
+    [
+        (ON_A, ON_B),
+        ({"replicas": 2},),
+        ({**ON_A, "sticky": False}, {**ON_B, "mounts": []}),
+        ({**ON_A, "mounts": ["rows:/data:ro"]}, {**ON_B, "mounts": []}),
+    ],
+)
+def test_a_volume_that_several_nodes_keep_or_none_does_not_attract_a_job(writers):
+    assert nodes_beside_writers(*writers, **JOB) == "c"
+
+
+async def test_a_scheduled_backup_returns_to_the_database_after_a_run_elsewhere(caplog):
+    fleet = placement.fleet([placement.node("a", role="manager"), placement.node("b")], [])
+    async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
+        cluster = await swarm.leader()
+        mounts = ["rows:/data"]
+        await cluster.services.create("db", image="db", mounts=mounts, **ON_B)
+        backup = await cluster.services.create(
+            "backup", image="tar", mounts=mounts, schedule="* * * * *", overlap="replace", **JOB
+        )
+        home, used = await cluster.nodes.get("b"), []
+        await swarm.advance(10)
+        for availability in ("active", "pause", "active"):
+            await home.update(availability=availability)
+            await swarm.advance(60)
+            newest = max(await backup.tasks(), key=lambda task: task.created_at)
+            used.append(newest.node_id == home.id)
+        assert used == [True, False, True]
+
+        await (await cluster.services.get("db")).scale(0)
+        await cluster.services.create("busy", image="busy", replicas=3, **ON_B)
+        await swarm.advance(10)
+        restore = await cluster.services.create("restore", image="tar", mounts=mounts, **JOB)
+        await cluster.services.create("own", image="tar", mounts=mounts, **JOB, **ON_A)
+        await swarm.advance(5)
+        assert [task.node_id for task in await restore.tasks()] == [home.id]
+        assert caplog.text.count("volume rows stays on b") == 1
+
+
 async def test_the_plan_the_service_and_the_log_name_a_volume_that_stays_behind(caplog):
     fleet = placement.fleet([placement.node("a", role="manager"), placement.node("b")], [])
     async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
