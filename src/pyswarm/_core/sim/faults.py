@@ -7,16 +7,11 @@ think of.
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from typing import Any, cast
-
 import attrs
 
 from pyswarm._base.env import Rng
 from pyswarm._core.sim.logdisk import DiskFaults
 from pyswarm._core.sim.network import NetworkFaults
-
-WRONG_YEAR_MAX_S = 20 * 365 * 86_400.0
 
 
 @attrs.frozen(kw_only=True)
@@ -125,47 +120,3 @@ class Faults:
             log_entries=rng.choice((0, 20, 60)),
             old=rng.choice((0.0, 0.0, 0.5, 1.0)),
         )
-
-    def clock_offset(self, rng: Rng) -> float:
-        """Draw the offset of a wall clock."""
-        is_wrong_year = self.wrong_year and rng.chance(self.wrong_year)
-        most = WRONG_YEAR_MAX_S if is_wrong_year else self.clock_skew_max_s
-        return rng.uniform(-most, most)
-
-    def hurried(self, times: float) -> Faults:
-        """Return these faults with events ``times`` times as frequent, and outages shorter by the
-        same factor."""
-        spans = [
-            field.name
-            for field in attrs.fields(Faults)
-            if field.name.endswith(("every_s", "max_s"))
-        ]
-        spans.remove("clock_skew_max_s")
-        return attrs.evolve(self, **{name: getattr(self, name) / times for name in spans})
-
-    def only(self, names: Collection[str]) -> Faults:
-        """Return these faults, with each continuous fault (:data:`CONSTANT`) turned off unless it
-        is in ``names``."""
-        left: Any = self
-        for name, (part, field, none) in CONSTANT.items():
-            if name not in names:
-                holder = getattr(left, part) if part else left
-                without = attrs.evolve(holder, **{field: none})
-                left = attrs.evolve(left, **{part: without}) if part else without
-        return cast("Faults", left)
-
-
-CONSTANT: dict[str, tuple[str, str, float]] = {
-    "losses": ("network", "loss", 0.0),
-    "duplicates": ("network", "duplication", 0.0),
-    "delays": ("network", "slow", 0.0),
-    "stalls": ("disk", "stall", 0.0),
-    "rejections": ("executor", "rejects", 0.0),
-    "failed-starts": ("executor", "fails_to_start", 0.0),
-    "ends": ("executor", "mean_lifetime_s", 0.0),
-    "short-logs": ("", "log_entries", 0),
-    "skews": ("", "clock_skew_max_s", 0.0),
-    "wrong-years": ("", "wrong_year", 0.0),
-    "old-versions": ("", "old", 0.0),
-}
-"""Continuous faults: name → (part, field, the value that turns them off)."""
