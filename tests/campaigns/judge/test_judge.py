@@ -60,6 +60,13 @@ def test_a_budget_is_not_exceeded_for_room_that_an_earlier_task_would_reserve():
     assert (judge.found, judge.counts["preemptions"]) == ({}, 0)
 
 
+def test_a_trial_that_kept_a_budget_does_not_decide_for_a_later_task():
+    running = {"job": job(2), "low": protected(5)}
+    later = {"first": Need(cpus=2), "second": Need(cpus=2)}
+    judge = after_drain([8], running, Need(cpus=4, replicas=2), **later)
+    assert (judge.found, judge.counts["preemptions"]) == ({}, 0)
+
+
 @pytest.mark.parametrize("is_gang", [False, True])
 @pytest.mark.parametrize(("cpus", "victims"), [(7, 0), (10, 1)])
 def test_a_later_reservation_does_not_keep_an_earlier_task_from_a_victims_room(

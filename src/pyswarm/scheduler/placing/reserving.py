@@ -67,6 +67,7 @@ class Reserving:
         self._state, self._agenda, self._plugins = state, state.agenda, state.plugins
         self._answers, self._rewrites, self._unpark = answers, rewrites, unpark
         self._foresee = foresee
+        self._unplaced: Collection[str] | None = None  # its result, which serves a whole call
         self.is_trial: bool = False  # whether this serves such a run, which starts no further one
         # An upper bound for the queue position of any task that has a reservation.
         self.last_reserved: Turn | None = None
@@ -81,6 +82,7 @@ class Reserving:
     def begin_call(self) -> None:
         """Forget what is valid only within one call of ``schedule``."""
         self._refused.clear()
+        self._unplaced = None
         self._rewrites.highest_evicted, self._rewrites.preempted = -inf, []
 
     def end_call(self) -> None:
@@ -223,9 +225,10 @@ class Reserving:
         own_nodes = [self._state.by_id[node_id] for node_id in own.values()]
         yield from search.search(waiting, own_nodes)
         if not self.is_trial and search.may_exceed_budget_in_vain(waiting):
-            unplaced = yield from self._foresee()
-            if any(id in unplaced for id in search.reservations):
-                search.give_way(unplaced)
+            if self._unplaced is None:
+                self._unplaced = yield from self._foresee()
+            if any(id in self._unplaced for id in search.reservations):
+                search.give_way(self._unplaced)
                 yield from search.search(waiting, own_nodes)
         return search
 
