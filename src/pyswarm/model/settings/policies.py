@@ -17,7 +17,7 @@ from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.encoding.format_gates import STICKY_VOLUMES_FORMAT
 from pyswarm.model.objects import Task
 from pyswarm.model.settings.budgets import MAX_UNAVAILABLE, max_unavailable
-from pyswarm.model.settings.local_volumes import written_volumes
+from pyswarm.model.settings.local_volumes import named_local_volumes, written_volumes
 from pyswarm.model.specs import (
     Global,
     GlobalJob,
@@ -97,10 +97,13 @@ def _has_sticky_volume(spec: ServiceSpec) -> bool:
     return isinstance(spec.mode, Replicated) and bool(written_volumes(spec.task))
 
 
-def kept_volumes(spec: ServiceSpec) -> tuple[str, ...]:
-    """Return the volumes to which a sticky service writes. A template names none in particular."""
-    names = dict.fromkeys(name for name in written_volumes(spec.task) if "{{" not in name)
-    return tuple(names) if names and policy_of(spec).is_sticky else ()
+def volume_uses(spec: ServiceSpec) -> tuple[tuple[str, bool], ...]:
+    """Return the volumes that a job names, or to which a sticky service writes, each with whether
+    this is a job. A template is left out, since it names no volume in particular."""
+    is_job = isinstance(spec.mode, ReplicatedJob)
+    names = named_local_volumes(spec.task) if is_job else written_volumes(spec.task)
+    is_used = names and (STICKY not in spec.labels if is_job else policy_of(spec).is_sticky)
+    return tuple((name, is_job) for name in dict.fromkeys(names) if is_used and "{{" not in name)
 
 
 def is_sticky_by_label(spec: ServiceSpec) -> bool:

@@ -50,78 +50,62 @@ def test_a_task_that_never_ran_passes_the_node_on():
     assert nodes_of_db({"constraints": ["node.hostname==typo"]}, {}) == "a"
 
 
-def nodes_beside_writers(*writers, **keywords):
-    """Return the nodes of a new service, after the writers have run on their busy nodes."""
-    nodes = [placement.node("a", cpus=4), placement.node("b", cpus=4)]
-    specs = [
-        service_spec(f"db{index}", **{"image": "db", "mounts": ["rows:/data"], **writer})
-        for index, writer in enumerate(writers)
+def db_and_job(db, job):
+    keywords = {"image": "app", "mounts": ["rows:/data"]}
+    return [
+        service_spec("db", **keywords | db),
+        service_spec("backup", **keywords | {"mode": "replicated-job"} | job),
     ]
-    fleet = placement.fleet(nodes, specs).settled().add(placement.node("c", cpus=8)).settled()
-    spec = service_spec("other", **{"image": "tar", "mounts": ["rows:/data"], **keywords})
-    return "".join(row.node for row in fleet.deploy(spec).plan.assignments)
 
 
-ON_A, ON_B = ({"constraints": [f"node.hostname=={name}"]} for name in "ab")
-JOB = {"mode": "replicated-job"}
+@pytest.mark.parametrize("step", [1, -1])
+@pytest.mark.parametrize(
+    "job", [{}, {"mounts": ["rows:/data:ro"]}, {"constraints": ["services!=web"]}]
+)
+def test_a_job_that_could_miss_the_node_of_a_databases_volume_is_refused(job, step):
+    nodes = [placement.node("a"), placement.node("b")]
+    with pytest.raises(FailedPrecondition, match="backup shares the local volume rows with"):
+        placement.fleet(nodes, db_and_job({}, job)[::step]).settled()
 
 
 @pytest.mark.parametrize(
-    ("keywords", "nodes"),
+    ("db", "job", "nodes"),
     [
-        (JOB, "a"),
-        ({"mounts": ["rows:/data:ro"], "replicas": 2}, "aa"),
-        ({"mounts": ["rows:/data:ro"], "sticky": False}, "c"),
-        ({**JOB, "mounts": ["other:/data"]}, "c"),
-        ({**JOB, "reserve_cpu": 5}, "c"),
-        ({**JOB, **ON_B}, "b"),
-        ({}, "c"),  # two databases must not open the same files
+        ({}, {}, "a"),
+        ({}, {"constraints": ["services==db"]}, "ab"),
+        ({}, {"constraints": ["node.hostname==a"]}, "ab"),
+        ({}, {"sticky": False}, "ab"),
+        ({}, {"mode": "global-job"}, "ab"),
+        ({}, {"mode": "replicated"}, "ab"),
+        ({}, {"mounts": ["other:/data"]}, "ab"),
+        ({"sticky": False}, {}, "ab"),
+        ({"mode": "global"}, {}, "ab"),
+        ({"mode": "replicated-job"}, {}, "ab"),
+        ({"mounts": ["rows:/data:ro"]}, {}, "ab"),
+        (own := {"mounts": ["{{.Service.Name}}:/data"]}, own, "ab"),
     ],
 )
-def test_a_job_or_reader_starts_where_a_database_keeps_the_volume(keywords, nodes):
-    busy = {**ON_B, "mounts": []}
-    assert nodes_beside_writers(ON_A, busy, **keywords) == nodes
+def test_a_job_that_cannot_miss_a_databases_volume_or_may_do_so_starts(db, job, nodes):
+    fleet = placement.fleet(list(map(placement.node, nodes)), db_and_job(db, job))
+    assert {row.service for row in fleet.plan.assignments} == {"db", "backup"}
 
 
-@pytest.mark.parametrize(
-    "writers",
-    [
-        (ON_A, ON_B),
-        ({"replicas": 2},),
-        ({**ON_A, "sticky": False}, {**ON_B, "mounts": []}),
-        ({**ON_A, "mounts": ["rows:/data:ro"]}, {**ON_B, "mounts": []}),
-    ],
-)
-def test_a_volume_that_several_nodes_keep_or_none_does_not_attract_a_job(writers):
-    assert nodes_beside_writers(*writers, **JOB) == "c"
-
-
-async def test_a_scheduled_backup_returns_to_the_database_after_a_run_elsewhere(caplog):
+async def test_a_backup_runs_beside_its_database_and_cannot_drop_that_constraint():
     fleet = placement.fleet([placement.node("a", role="manager"), placement.node("b")], [])
     async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
-        cluster = await swarm.leader()
-        mounts = ["rows:/data"]
-        await cluster.services.create("db", image="db", mounts=mounts, **ON_B)
-        backup = await cluster.services.create(
-            "backup", image="tar", mounts=mounts, schedule="* * * * *", overlap="replace", **JOB
-        )
-        home, used = await cluster.nodes.get("b"), []
-        await swarm.advance(10)
-        for availability in ("active", "pause", "active"):
-            await home.update(availability=availability)
-            await swarm.advance(60)
-            newest = max(await backup.tasks(), key=lambda task: task.created_at)
-            used.append(newest.node_id == home.id)
-        assert used == [True, False, True]
-
-        await (await cluster.services.get("db")).scale(0)
-        await cluster.services.create("busy", image="busy", replicas=3, **ON_B)
-        await swarm.advance(10)
-        restore = await cluster.services.create("restore", image="tar", mounts=mounts, **JOB)
-        await cluster.services.create("own", image="tar", mounts=mounts, **JOB, **ON_A)
+        cluster, job = await swarm.leader(), {"constraints": ["services==db"]}
+        db, backup = [await cluster.services.create(spec=spec) for spec in db_and_job({}, job)]
         await swarm.advance(5)
-        assert [task.node_id for task in await restore.tasks()] == [home.id]
-        assert caplog.text.count("volume rows stays on b") == 1
+        assert (await backup.tasks())[0].node_id == (await db.tasks())[0].node_id != ""
+        with pytest.raises(FailedPrecondition, match="where that volume is empty"):
+            await backup.update(constraints=[], force=True)
+
+
+def test_a_database_with_a_job_from_a_smaller_swarm_can_still_be_updated():
+    fleet = placement.fleet([placement.node("a")], db_and_job({}, {})).settled()
+    db, _ = db_and_job({"env": {"V": "2"}}, {})
+    fleet = fleet.add(placement.node("b")).settled().deploy(db)
+    assert [(row.service, row.node) for row in fleet.plan.assignments] == [("db", "a")]
 
 
 async def test_the_plan_the_service_and_the_log_name_a_volume_that_stays_behind(caplog):
