@@ -448,7 +448,3 @@ class Rotation:
             + self.cross_signed_pem
             + self.current.intermediates_pem,
         )
-
-    def done_by(self, issuer: Issuer) -> bool:
-        """Return whether a node that reports this issuer has its new certificate."""
-        return issuer == self.target.issuer

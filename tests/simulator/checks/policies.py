@@ -8,8 +8,8 @@ from pyswarm._core.invariants.sickness import takes_tasks, tried_nodes
 from pyswarm._core.invariants.state import Violation
 from pyswarm._core.store import Change, Commit, Reader
 from pyswarm.model import Node, Service, Task, TaskState
-from pyswarm.model.rules.causes import preemptor
 from pyswarm.model.rules.sickness import sickness
+from pyswarm.model.rules.stored_texts import PREEMPTED_BY
 from pyswarm.model.settings.policies import policy_of, slot_node, untolerated
 from pyswarm.scheduler.matching.constraint import Constraint
 from pyswarm.scheduler.ranking.failures import Failures
@@ -56,7 +56,7 @@ def _check_sticky(
 def _check_preemption(
     view: Reader, service: Service, task: Task, changed: set[str]
 ) -> Iterator[Violation]:
-    winner = view.by_name("service", preemptor(task.err))
+    winner = view.by_name("service", task.err.removeprefix(PREEMPTED_BY))
     if winner is None or winner.id in changed:
         return
     if policy_of(winner.spec).priority <= policy_of(service.spec).priority:

@@ -36,8 +36,8 @@ def test_both_roots_accept_certificates_signed_during_a_rotation() -> None:
     assert NEW.verify(chain, NOW).identity == NODE
     assert rotation.signer.digest == OLD.digest, "what is trusted stays until the end"
     before = NodeCertificate.parse(OLD.sign(CSR, NODE, NOW))
-    assert not rotation.done_by(before.issuer(OLD.cert_pem))
-    assert rotation.done_by(NodeCertificate.parse(chain).issuer(OLD.cert_pem))
+    assert before.issuer(OLD.cert_pem) != rotation.target.issuer
+    assert NodeCertificate.parse(chain).issuer(OLD.cert_pem) == rotation.target.issuer
     with pytest.raises(InvalidCertificate):
         before.issuer(NEW.cert_pem)
     with pytest.raises(CertificateRejected):

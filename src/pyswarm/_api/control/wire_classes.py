@@ -71,11 +71,6 @@ def value_class(name: str) -> type:
     return cls
 
 
-def value_classes() -> dict[str, type]:
-    """Return all classes that are sent field by field, by their names."""
-    return {name: value_class(name) for name in _VALUES}
-
-
 def name_of(cls: type) -> str | None:
     """Return the name of a class on the socket, or None if it is not listed."""
     name = _RENAMED.get(cls.__name__, cls.__name__)

@@ -134,11 +134,6 @@ def is_stalled_pull(problem: str) -> bool:
     return texts.STALLED in problem
 
 
-def preemptor(err: str) -> str:
-    """Return the name of the service for which a task was preempted, or ""."""
-    return err.removeprefix(texts.PREEMPTED_BY) if err.startswith(texts.PREEMPTED_BY) else ""
-
-
 def waits_for_gang(reason: str) -> bool:
     """Return whether the scheduler's reason for a pending task names the rest of its gang."""
     return texts.MESSAGE_GANG in reason

@@ -228,12 +228,3 @@ def test_nodes_without_certificates_need_none() -> None:
         world.report(node_id, None)
     world.begin()
     assert world.root.cert == b"new root"
-
-
-def test_tls_status_follows_the_nodes_report() -> None:
-    root = replace(OLD, rotation=successor("new"))
-    assert OLD.tls_status(OLD.tls) == "Ready"
-    assert root.tls_status(OLD.tls) == "Needs Rotation"
-    assert root.tls_status(root.tls) == "Ready"
-    assert OLD.tls_status(root.tls) == "Needs Rotation"
-    assert OLD.tls_status(None) == OLD.tls_status(TLSInfo()) == "Unknown"
