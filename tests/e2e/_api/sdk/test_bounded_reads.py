@@ -21,7 +21,7 @@ from pyswarm._api.control import server
 from pyswarm._api.docker_server.server import Engine
 from pyswarm._api.sdk.admin.rescue import Rescue
 from pyswarm._api.sdk.object_requests import ObjectRequests
-from pyswarm._api.sdk.operations import all_targets, remote_methods
+from pyswarm._api.sdk.operations import remote_methods
 from pyswarm._api.sdk.pacer import Pacer
 from pyswarm._api.sdk.workloads import deployment
 from pyswarm._api.web.lists import TABLES
@@ -38,6 +38,7 @@ from pyswarm.errors import DeadlineExceeded, FailedPrecondition, NotFound, Unimp
 from pyswarm.model import replace
 from pyswarm.testing import LocalSwarm
 from support.credentials import Report, manager_and_task
+from support.wire_classes import all_targets
 
 pytestmark = pytest.mark.long
 

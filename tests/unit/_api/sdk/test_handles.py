@@ -14,9 +14,9 @@ import trio
 import pyswarm
 from pyswarm import ContainerSpec, LocalSwarm, ServiceSpec, TaskSpec
 from pyswarm._api.sdk.events import EVENT_KINDS
-from pyswarm._api.sdk.operations import all_targets
 from pyswarm.model import from_dict
 from pyswarm.model.objects import KINDS
+from support.wire_classes import all_targets
 
 
 @pytest.mark.parametrize("kind", ["service", "task", "node", "network", "secret", "config"])

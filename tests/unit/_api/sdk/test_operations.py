@@ -10,10 +10,10 @@ import attrs
 
 from pyswarm import Cluster, Daemon, LocalSwarm, Status
 from pyswarm._api.control.wire_classes import MODEL
-from pyswarm._api.sdk.operations import ApiObject, all_targets, operation_of, remote_methods
+from pyswarm._api.sdk.operations import ApiObject, operation_of, remote_methods
 from pyswarm._base.document import Place
 from pyswarm._core.store import Change
-from support.wire_values import value_classes
+from support.wire_classes import all_targets, value_classes
 
 LIFECYCLE = {"start", "aclose"}
 SENT_IN_PARTS = (Change, Place)

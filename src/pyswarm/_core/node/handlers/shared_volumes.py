@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 from pyswarm._core.orchestrator.fit import meets_constraints
-from pyswarm._core.store import Reader
+from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.settings.policies import STICKY, volume_uses
 from pyswarm.model.specs import ServiceSpec
 from pyswarm.scheduler.matching.neighbours import on_neighbours
 
 
-def check_shared_volumes(view: Reader, spec: ServiceSpec, old: ServiceSpec | None = None) -> None:
-    """Raise ``FailedPrecondition`` if ``spec`` is such a job, or the service of one. An update that
-    keeps its volumes and constraints passes, so that a swarm which has grown stays manageable."""
+def check_shared_volumes(tx: Transaction, mark: int) -> None:
+    """Raise ``FailedPrecondition`` if such a job, or its service, was written since ``mark``.
+    An update that keeps its volumes and constraints passes, so a grown swarm stays manageable."""
+    for change in tx.changes_since(mark):
+        if change.kind == "service" and (service := tx.service(change.id)):
+            _check(tx, service.spec, change.old and change.old.spec)
+
+
+def _check(view: Reader, spec: ServiceSpec, old: ServiceSpec | None) -> None:
     uses, constraints = volume_uses(spec), spec.task.placement.constraints
     if old and (uses, constraints) == (volume_uses(old), old.task.placement.constraints):
         return

@@ -1,5 +1,6 @@
 """A task stays with its named local volumes, and the swarm says so when it waits or moves."""
 
+import json
 from contextlib import asynccontextmanager
 
 import pytest
@@ -99,6 +100,27 @@ async def test_a_backup_runs_beside_its_database_and_cannot_drop_that_constraint
         assert (await backup.tasks())[0].node_id == (await db.tasks())[0].node_id != ""
         with pytest.raises(FailedPrecondition, match="where that volume is empty"):
             await backup.update(constraints=[], force=True)
+
+
+async def test_a_stack_is_judged_by_its_final_specs_and_refused_as_a_whole(tmp_path):
+    fleet = placement.fleet([placement.node("a", role="manager"), placement.node("b")], [])
+    db = {"image": "db", "volumes": ["rows:/data"]}
+    backup = {**db, "deploy": {"mode": "replicated-job"}}
+
+    def deploy(**services):
+        file = tmp_path / "stack.yml"
+        file.write_text(json.dumps({"services": services, "volumes": {"rows": None}}))
+        return cluster.stacks.deploy("shop", file)
+
+    async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
+        cluster = await swarm.leader()
+        await deploy(job=backup)
+        with pytest.raises(FailedPrecondition, match="where that volume is empty"):
+            await deploy(db=db, job=backup)
+        assert [service.name for service in await cluster.services.list()] == ["shop_job"]
+        backup["deploy"]["placement"] = {"constraints": ["services==db"]}
+        await deploy(db=db, job=backup)
+        assert len(await cluster.services.list()) == 2
 
 
 def test_a_database_with_a_job_from_a_smaller_swarm_can_still_be_updated():
