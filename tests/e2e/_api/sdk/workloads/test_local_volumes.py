@@ -82,7 +82,7 @@ def test_a_job_that_could_miss_the_node_of_a_databases_volume_is_refused(job, st
         ({"sticky": False}, {}, "ab"),
         ({"mode": "global"}, {}, "ab"),
         ({"mode": "replicated-job"}, {}, "ab"),
-        ({"mounts": ["rows:/data:ro"]}, {}, "ab"),
+        ({"mounts": ["rows:/data:ro", "own:/own"]}, {}, "ab"),
         (own := {"mounts": ["{{.Service.Name}}:/data"]}, own, "ab"),
     ],
 )
