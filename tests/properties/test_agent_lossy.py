@@ -43,8 +43,8 @@ from pyswarm.model.session import (
     StatusRecorded,
     ToAgent,
 )
-from pyswarm.model.states import DESIRED_STATES, TaskState
-from support.agent_harness import LEADER, make_task
+from pyswarm.model.states import TaskState
+from support.agent_harness import DESIRED_STATES, LEADER, make_task
 
 pytestmark = pytest.mark.long
 

@@ -31,6 +31,15 @@ from pyswarm.model.session import (
 from pyswarm.model.specs import ContainerSpec, TaskSpec
 from pyswarm.model.states import TaskState
 
+DESIRED_STATES = (
+    TaskState.READY,
+    TaskState.RUNNING,
+    TaskState.COMPLETE,
+    TaskState.SHUTDOWN,
+    TaskState.REMOVE,
+)
+"""The values that a desired state can have. Like the observed state, it only moves forward."""
+
 LEADER = ManagerAddress("m1", "10.0.0.1:2377")
 OTHER = ManagerAddress("m2", "10.0.0.2:2377")
 

@@ -57,16 +57,6 @@ class TaskState(Grade):
     """Its node was down for so long that its resources were freed."""
 
 
-DESIRED_STATES = (
-    TaskState.READY,
-    TaskState.RUNNING,
-    TaskState.COMPLETE,
-    TaskState.SHUTDOWN,
-    TaskState.REMOVE,
-)
-"""The values that a desired state can have. Like the observed state, it only moves forward."""
-
-
 class Role(Grade):
     """The role of a node."""
 

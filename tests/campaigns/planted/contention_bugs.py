@@ -9,7 +9,6 @@ from typing import Any
 
 from campaigns.planted.swarms import Swarm, scenario
 from campaigns.planted.table import Patch, planted
-from pyswarm._core.node.handlers.rebalancing import plan_moves
 from pyswarm.model import Mount
 from pyswarm.model.requests import MoveTasks, RemoveService
 from pyswarm.scheduler.matching import group
@@ -17,6 +16,7 @@ from pyswarm.scheduler.placing.backfill import Backfill
 from pyswarm.scheduler.placing.reserving import Reserving
 from pyswarm.scheduler.tracking.agenda import Agenda
 from pyswarm.scheduler.tracking.reservations import Reservations, reservation_for
+from simulator.moves import plan_moves
 
 
 @scenario("contention")

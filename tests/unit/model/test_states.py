@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from pyswarm.model import TaskState, UpdateState
-from pyswarm.model.states import DESIRED_STATES, UPDATE_TRANSITIONS
+from pyswarm.model.states import UPDATE_TRANSITIONS
+from support.agent_harness import DESIRED_STATES
 
 
 def test_task_states_are_in_dockers_order() -> None:

@@ -22,8 +22,8 @@ from pyswarm._core.agent.progress import next_step
 from pyswarm.errors import Internal, SwarmError
 from pyswarm.model import EndCause
 from pyswarm.model.objects import TaskStatus
-from pyswarm.model.states import DESIRED_STATES, TaskState
-from support.agent_harness import AgentHarness, make_task, performed, reports, saved
+from pyswarm.model.states import TaskState
+from support.agent_harness import DESIRED_STATES, AgentHarness, make_task, performed, reports, saved
 
 S, Op = TaskState, Operation
 

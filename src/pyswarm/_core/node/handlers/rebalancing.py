@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from pyswarm._base.machine import Reason
-from pyswarm._base.steps import Steps, compute, finish, select
+from pyswarm._base.steps import Steps, compute, select
 from pyswarm._core.node.base.context import Context
 from pyswarm._core.node.handlers.lookup import find
 from pyswarm._core.orchestrator.approval import approved_service
@@ -21,25 +21,10 @@ from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import InvalidArgument
 from pyswarm.model import Availability, NodeState, Service, Task, TaskState, replace
 from pyswarm.model.requests import MoveTasks
-from pyswarm.scheduler import Scheduler
 from pyswarm.scheduler.policy import MakeScheduler
 from pyswarm.scheduler.rebalance import Move, rebalance_in_steps
 
 MOVES_MAX = 1000  # the maximum number of moves in one request; each is one change in its turn
-
-
-def plan_moves(
-    view: Reader,
-    services: Sequence[str] = (),
-    max_moves: int | None = None,
-    now: float = 0.0,
-    make_scheduler: MakeScheduler = Scheduler,
-) -> tuple[Move, ...]:
-    """Return the moves that would balance these replicated services (by default, all of them).
-
-    Services that are being updated stay as they are. Raises ``NotFound``, ``InvalidArgument``.
-    """
-    return finish(plan_moves_in_steps(view, services, max_moves, now, make_scheduler))
 
 
 def plan_moves_in_steps(
@@ -50,6 +35,10 @@ def plan_moves_in_steps(
     make_scheduler: MakeScheduler,
     blocked: dict[str, str] | None = None,
 ) -> Steps[tuple[Move, ...]]:
+    """Return the moves that would balance these replicated services (by default, all of them).
+
+    Services that are being updated stay as they are. Raises ``NotFound``, ``InvalidArgument``.
+    """
     if max_moves is not None and max_moves < 1:
         raise InvalidArgument(f"max_moves must be at least 1, not {max_moves}")
     chosen = yield from compute(view.count("service"), _replicated_services, view, services)
@@ -64,7 +53,7 @@ def plan_moves_in_steps(
 
 
 def skipped_services(view: Reader, services: Sequence[str] = ()) -> tuple[str, ...]:
-    """Return the names of the services that :func:`plan_moves` leaves out for their update."""
+    """Return the names of the services that rebalancing leaves out for their update."""
     chosen = _replicated_services(view, services)
     return tuple(sorted({service.spec.name: None for service in chosen if is_updating(service)}))
 
