@@ -21,6 +21,7 @@ PARTIAL = 0x80
 """Only the log of a ``run`` has this flag. Other logs outlive the undoing of an upgrade, and 1.5
 stops reading at it."""
 DROPPING_S = 60.0
+RETRIES = 5  # a cleaner can interrupt a rotation at the files, and at each of four directories
 INDEX_STEP_BYTES = 8192  # the bytes of log between two entries of the index
 
 LINE_BYTES_MAX = 1024 * 1024
@@ -161,7 +162,7 @@ class Log:
         if records:
             self.flush(stream, b"".join(records), output)
 
-    def flush(self, stream: int, data: bytes, output_bytes: int) -> None:
+    def flush(self, stream: int, data: bytes, output_bytes: int, retries: int = RETRIES) -> None:
         """Write records that stand for so many bytes of output."""
         try:
             # A file without links was deleted by a cleaner of temporary files.
@@ -180,10 +181,13 @@ class Log:
                 with open(index, "wb") as file:
                     file.write(OFFSET.pack(self.size))
                 self._indexed = self.size
-        except OSError:
+        except OSError as error:
             # A full disk loses lines, never the task. The next write begins a new file, since this
             # one may end with an incomplete record.
             self.size = self.size_max
+            if data and retries and isinstance(error, FileNotFoundError):
+                self.flush(stream, data, output_bytes, retries - 1)
+                return
         if data:
             self.has_lost_lines, self._lost_at = True, time.monotonic()
 

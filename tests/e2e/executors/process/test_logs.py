@@ -164,6 +164,27 @@ def test_a_log_continues_after_a_cleaner_has_removed_it(tmp_path: Path) -> None:
     assert texts(directory) == [b"after"]
 
 
+@pytest.mark.parametrize("call", ["open", "unlink"])
+def test_a_cleaner_that_interrupts_a_rotation_loses_no_later_line(tmp_path, monkeypatch, call):
+    directory = tmp_path / "root" / "tasks" / "t1" / "logs"
+    log, original = Log(str(directory), size_max=1, files_max=1), getattr(os, call)
+    log.write(1, b"before\n")
+
+    def after_cleaning(*arguments):
+        monkeypatch.undo()
+        shutil.rmtree(tmp_path / "root")
+        return original(*arguments)
+
+    monkeypatch.setattr(os, call, after_cleaning)
+    log.write(1, b"after\n")
+    assert texts(directory) == [b"after"] and not log.has_lost_lines
+
+
+def test_a_log_whose_directory_cannot_be_restored_loses_lines_and_nothing_else(tmp_path):
+    log = Log(str(tmp_path / "gone" / "root" / "tasks" / "t1" / "logs"), size_max=1, files_max=1)
+    assert log.write(1, b"lost\n") and log.has_lost_lines
+
+
 async def test_a_given_executor_keeps_logs_in_the_directory_of_its_node(tmp_path) -> None:
     async with Cluster.init(state_dir=tmp_path, executor=ProcessExecutor()) as cluster:
         job = await cluster.services.create("job", command=["echo", "hi"], mode="replicated-job")
