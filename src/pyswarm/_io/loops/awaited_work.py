@@ -45,6 +45,8 @@ class AwaitedWork:
         self.followers: dict[asyncio.Task[Any], Follower] = {}
         self.delayed: dict[Follower, None] = {}
         """The tasks whose cancellation waits for the end of a shield."""
+        self.interrupted: list[futures.Future[Any]] = []
+        """The threads whose tasks got the cancellation instead of their result."""
         self._task = task
         self._threads: dict[futures.Future[Any], None] = {}
         self._on_cancel: Callable[[], object] | None = None  # set during `finish`
@@ -53,6 +55,8 @@ class AwaitedWork:
 
     def add(self, work: internals.AnyFuture, relation: Relation, parent: Follower | None) -> None:
         """Follow the task or thread that ``parent`` awaits, or those that a future stands for."""
+        if isinstance(work, futures.Future) and parent is not None and relation is Relation.CHILD:
+            parent.threads.append(work)
         if work.done() or work in self._threads:
             return
         if isinstance(work, futures.Future):
@@ -113,7 +117,8 @@ class AwaitedWork:
         """
         if (root := self.followers.get(self._task)) is not None:
             root.close()
-        if not (self.followers or self._threads):
+        threads = self.interrupted.copy()
+        if not (self.followers or self._threads or threads):
             return True
 
         def stop() -> None:
@@ -129,9 +134,10 @@ class AwaitedWork:
         loop = self._task.get_loop()
         deadline, requests = loop.time() + seconds, self._task.cancelling()
         # A program that shuts down may cancel all tasks once. Only a second request ends the wait.
-        while self._task.cancelling() < requests + 2 and (pending := self._unfinished()):
+        while self._task.cancelling() < requests + 2 and (pending := self._unfinished(threads)):
             with suppress(asyncio.CancelledError):
                 _, late = await asyncio.wait(pending, timeout=deadline - loop.time())
+                threads = []
                 for error in _errors_of(pending):
                     if was_cancelled:
                         on_error(error)
@@ -148,7 +154,7 @@ class AwaitedWork:
     def _children(self) -> list[Follower]:
         return [one for one in self.followers.values() if one.relation is Relation.CHILD]
 
-    def _unfinished(self) -> list[asyncio.Future[Any]]:
+    def _unfinished(self, threads: list[futures.Future[Any]]) -> list[asyncio.Future[Any]]:
         # A function that returns has left a shielded task behind on purpose, as when it polls one.
         furthest = Relation.SHIELDED if self.is_cancelled else Relation.CHILD
         tasks = [
@@ -156,7 +162,7 @@ class AwaitedWork:
             for task, follower in self.followers.items()
             if not task.done() and (follower.relation <= furthest or follower.is_stopping)
         ]
-        return [*tasks, *map(asyncio.wrap_future, self._threads.copy())]
+        return [*tasks, *map(asyncio.wrap_future, self._threads | dict.fromkeys(threads))]
 
 
 def _errors_of(work: list[asyncio.Future[Any]]) -> list[BaseException]:
@@ -181,6 +187,7 @@ class Follower:
     ) -> None:
         self.task = task
         self.relation = relation
+        self.threads: list[futures.Future[Any]] = []  # those that the task awaits now
         self._work = work
         self._parent = parent
         self._is_closed = self._has_replaced_cancel = False
@@ -232,6 +239,7 @@ class Follower:
         if awaited is not None and awaited is self._awaited:
             return
         self._awaited = awaited
+        self._leave_threads()
         children, watched = internals.awaited_in_frames(self.task)
         for child in (awaited, *children):
             if child is not None:
@@ -242,6 +250,11 @@ class Follower:
             self._check_cancellation()
         else:
             self._received = self.task.cancelling()
+
+    def _leave_threads(self) -> None:
+        if self._work.is_cancelled and self.task.cancelling() > self._received:
+            self._work.interrupted += self.threads
+        self.threads = []
 
     def _check_cancellation(self) -> None:
         """Note where a cancellation has arrived, and repeat it if the last step has ignored it."""
@@ -293,6 +306,7 @@ class Follower:
     def close(self) -> None:
         """Stop following the task, and deliver its cancellation if that was delayed."""
         self._is_closed = True
+        self._leave_threads()
         del self._work.followers[self.task]
         if self._subscribed is not None:
             self._subscribed.remove_done_callback(self.after_step)

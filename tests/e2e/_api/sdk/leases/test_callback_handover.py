@@ -300,6 +300,43 @@ def test_a_thread_is_told_to_stop_and_its_exception_is_reported():
     in_real_time(singleton, case)
 
 
+@each("nesting", directly, in_gather)
+def test_a_thread_that_fails_before_its_cancelled_function_ends_is_reported_once(nesting, caplog):
+    async def case(replicas):
+        def work():
+            replicas.blocking_step()
+            raise Boom
+
+        async def function():
+            with ThreadPoolExecutor(1) as pool:  # its exit waits for the thread
+                try:
+                    await asyncio.get_running_loop().run_in_executor(pool, work)
+                finally:
+                    replicas.thread_may_end.set()
+
+        await replicas.hand_over(partial(nesting, function))
+        assert isinstance(replicas.old.last_error, Boom)
+
+    in_real_time(singleton, case)
+    assert len([record for record in caplog.records if "Boom" in record.getMessage()]) == 1
+
+
+def test_a_threads_exception_that_the_function_has_handled_is_not_reported():
+    async def case(replicas):
+        def work():
+            raise Boom
+
+        async def function():
+            with suppress(Boom):
+                await asyncio.to_thread(work)
+            await replicas.step(3600)
+
+        await replicas.hand_over(function)
+        assert replicas.old.last_error is None
+
+    in_real_time(singleton, case)
+
+
 @each_place
 @each("step", asyncio_shield, anyio_shield, clean_up)
 @each("nesting", *NESTINGS, in_wait)
