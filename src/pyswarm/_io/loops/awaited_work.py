@@ -12,8 +12,6 @@ tasks that it awaits. It cannot put that off until the cancellation, because a t
 sibling also abandons work, and a cancelled future no longer refers to its thread.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent import futures
@@ -45,7 +43,7 @@ class AwaitedWork:
         self.followers: dict[asyncio.Task[Any], Follower] = {}
         self.delayed: dict[Follower, None] = {}
         """The tasks whose cancellation waits for the end of a shield."""
-        self.interrupted: list[futures.Future[Any]] = []
+        self.interrupted: dict[futures.Future[Any], None] = {}
         """The threads whose tasks got the cancellation instead of their result."""
         self._task = task
         self._threads: dict[futures.Future[Any], None] = {}
@@ -55,8 +53,6 @@ class AwaitedWork:
 
     def add(self, work: internals.AnyFuture, relation: Relation, parent: Follower | None) -> None:
         """Follow the task or thread that ``parent`` awaits, or those that a future stands for."""
-        if isinstance(work, futures.Future) and parent is not None and relation is Relation.CHILD:
-            parent.threads.append(work)
         if work.done() or work in self._threads:
             return
         if isinstance(work, futures.Future):
@@ -69,6 +65,8 @@ class AwaitedWork:
             self.followers[work].after_step()
         else:
             for source, is_shielded in internals.sources_of(work):
+                if parent and work is parent.awaited and isinstance(source, futures.Future):
+                    parent.thread = source
                 self.add(source, Relation.SHIELDED if is_shielded else relation, parent)
 
     def cancel(self) -> bool:
@@ -117,7 +115,7 @@ class AwaitedWork:
         """
         if (root := self.followers.get(self._task)) is not None:
             root.close()
-        threads = self.interrupted.copy()
+        threads = {thread: asyncio.wrap_future(thread) for thread in self.interrupted}
         if not (self.followers or self._threads or threads):
             return True
 
@@ -137,7 +135,7 @@ class AwaitedWork:
         while self._task.cancelling() < requests + 2 and (pending := self._unfinished(threads)):
             with suppress(asyncio.CancelledError):
                 _, late = await asyncio.wait(pending, timeout=deadline - loop.time())
-                threads = []
+                threads.clear()
                 for error in _errors_of(pending):
                     if was_cancelled:
                         on_error(error)
@@ -154,7 +152,7 @@ class AwaitedWork:
     def _children(self) -> list[Follower]:
         return [one for one in self.followers.values() if one.relation is Relation.CHILD]
 
-    def _unfinished(self, threads: list[futures.Future[Any]]) -> list[asyncio.Future[Any]]:
+    def _unfinished(self, threads: dict[Any, asyncio.Future[Any]]) -> list[asyncio.Future[Any]]:
         # A function that returns has left a shielded task behind on purpose, as when it polls one.
         furthest = Relation.SHIELDED if self.is_cancelled else Relation.CHILD
         tasks = [
@@ -162,7 +160,9 @@ class AwaitedWork:
             for task, follower in self.followers.items()
             if not task.done() and (follower.relation <= furthest or follower.is_stopping)
         ]
-        return [*tasks, *map(asyncio.wrap_future, self._threads | dict.fromkeys(threads))]
+        new = [one for one in self._threads.copy() if not (one.done() or one in threads)]
+        threads.update({one: asyncio.wrap_future(one) for one in new})
+        return [*tasks, *threads.values()]
 
 
 def _errors_of(work: list[asyncio.Future[Any]]) -> list[BaseException]:
@@ -187,12 +187,12 @@ class Follower:
     ) -> None:
         self.task = task
         self.relation = relation
-        self.threads: list[futures.Future[Any]] = []  # those that the task awaits now
+        self.thread: futures.Future[Any] | None = None  # the one that the task awaits directly
         self._work = work
         self._parent = parent
         self._is_closed = self._has_replaced_cancel = False
         self._subscribed: asyncio.Future[Any] | None = None
-        self._awaited: asyncio.Future[Any] | None = None
+        self.awaited: asyncio.Future[Any] | None = None
         self._received = task.cancelling()  # how many requests to cancel it have arrived
         self._position: object = None  # where the task is suspended, once the work is cancelled
         self._cancelled_at: object = None  # where the last request arrived
@@ -214,7 +214,7 @@ class Follower:
     def relate(self, relation: Relation, parent: Follower | None) -> None:
         """Note that the task is also awaited in this way. The closest relation counts."""
         if relation < self.relation:
-            self.relation, self._parent, self._awaited = relation, parent, None
+            self.relation, self._parent, self.awaited = relation, parent, None
             self.examine()  # its children inherit the relation
 
     def after_step(self, _: object = None) -> None:
@@ -225,7 +225,7 @@ class Follower:
             self.close()
         else:
             self.examine()
-            self._subscribed = self._awaited
+            self._subscribed = self.awaited
             if self._subscribed is None:
                 self.task.get_loop().call_soon(self.after_step)
             else:
@@ -236,10 +236,10 @@ class Follower:
     def examine(self) -> None:
         """Follow what the task awaits now, unless that is unchanged."""
         work, awaited = self._work, internals.awaited_future(self.task)
-        if awaited is not None and awaited is self._awaited:
+        if awaited is not None and awaited is self.awaited:
             return
-        self._awaited = awaited
-        self._leave_threads()
+        self.awaited = awaited
+        self._leave_thread()
         children, watched = internals.awaited_in_frames(self.task)
         for child in (awaited, *children):
             if child is not None:
@@ -251,10 +251,12 @@ class Follower:
         else:
             self._received = self.task.cancelling()
 
-    def _leave_threads(self) -> None:
-        if self._work.is_cancelled and self.task.cancelling() > self._received:
-            self._work.interrupted += self.threads
-        self.threads = []
+    def _leave_thread(self) -> None:
+        thread, self.thread = self.thread, None
+        if thread and self._work.is_cancelled and self.task.cancelling() > self._received:
+            self._work.interrupted[thread] = None
+        elif thread:  # the task has awaited it again, and got its result
+            self._work.interrupted.pop(thread, None)
 
     def _check_cancellation(self) -> None:
         """Note where a cancellation has arrived, and repeat it if the last step has ignored it."""
@@ -306,7 +308,7 @@ class Follower:
     def close(self) -> None:
         """Stop following the task, and deliver its cancellation if that was delayed."""
         self._is_closed = True
-        self._leave_threads()
+        self._leave_thread()
         del self._work.followers[self.task]
         if self._subscribed is not None:
             self._subscribed.remove_done_callback(self.after_step)

@@ -5,8 +5,6 @@ also covers what can go wrong after its caller has been cancelled: the function 
 clean-up, swallow the cancellation, or never end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import threading
@@ -280,22 +278,23 @@ class SupervisedCall:
                 self._cancel_again = partial(loop.soon, partial(work.force, self._cancel_again))
                 try:
                     result = await resolve(function, *args)
-                except Exception, BaseExceptionGroup, asyncio.CancelledError, SystemExit:
-                    await self._finish_work(home, work, has_raised=True)
+                except (Exception, BaseExceptionGroup, asyncio.CancelledError, SystemExit) as error:
+                    await self._finish_work(home, work, error)
                     raise
-                await self._finish_work(home, work, has_raised=False)
+                await self._finish_work(home, work, None)
                 return result
 
-    async def _finish_work(self, home: Loop, work: AwaitedWork, *, has_raised: bool) -> None:
+    async def _finish_work(self, home: Loop, work: AwaitedWork, own: BaseException | None) -> None:
         def stop_threads() -> None:
             self.uses_thread = True
             home.soon(self.on_cancel_thread)
 
         def report(error: BaseException) -> None:
-            home.soon(partial(self.on_late_error, _as_exception(error)))
+            if error is not own:
+                home.soon(partial(self.on_late_error, _as_exception(error)))
 
         if not await work.finish(
-            self._grace, has_raised=has_raised, stop_threads=stop_threads, on_error=report
+            self._grace, has_raised=own is not None, stop_threads=stop_threads, on_error=report
         ):
             home.soon(self._note_overdue)
 

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import product
 
 import pytest
 
@@ -300,8 +301,31 @@ def test_a_thread_is_told_to_stop_and_its_exception_is_reported():
     in_real_time(singleton, case)
 
 
-@each("nesting", directly, in_gather)
-def test_a_thread_that_fails_before_its_cancelled_function_ends_is_reported_once(nesting, caplog):
+async def leaves_it(job):
+    pass
+
+
+async def awaits_it(job):
+    await asyncio.wrap_future(job)
+
+
+async def reads_it(job):
+    job.result()
+
+
+async def handles_it(job):
+    with suppress(Boom):
+        await asyncio.wrap_future(job)
+
+
+@pytest.mark.parametrize(
+    ("nesting", "ending", "failures"),
+    [
+        *product([directly, in_gather], [leaves_it, awaits_it, reads_it], [1]),
+        (directly, handles_it, 0),
+    ],
+)
+def test_a_thread_that_fails_while_its_function_ends_counts_once(nesting, ending, failures):
     async def case(replicas):
         def work():
             replicas.blocking_step()
@@ -310,15 +334,33 @@ def test_a_thread_that_fails_before_its_cancelled_function_ends_is_reported_once
         async def function():
             with ThreadPoolExecutor(1) as pool:  # its exit waits for the thread
                 try:
-                    await asyncio.get_running_loop().run_in_executor(pool, work)
+                    await asyncio.wrap_future(job := pool.submit(work))
                 finally:
-                    replicas.thread_may_end.set()
+                    if ending in (leaves_it, reads_it):
+                        replicas.thread_may_end.set()
+                    await ending(job)
 
         await replicas.hand_over(partial(nesting, function))
-        assert isinstance(replicas.old.last_error, Boom)
+        assert replicas.old.failures == failures
 
     in_real_time(singleton, case)
-    assert len([record for record in caplog.records if "Boom" in record.getMessage()]) == 1
+
+
+def test_exceptions_of_threads_that_a_function_collects_are_not_reported():
+    async def case(replicas):
+        def work():
+            threading.Event().wait(0.05)
+            raise Boom
+
+        async def function():
+            failing = asyncio.get_running_loop().run_in_executor(None, work)
+            failing.add_done_callback(lambda _: replicas.history.append("old began"))
+            await asyncio.gather(failing, forever(), return_exceptions=True)
+
+        await replicas.hand_over(function)
+        assert replicas.old.last_error is None
+
+    in_real_time(singleton, case)
 
 
 def test_a_threads_exception_that_the_function_has_handled_is_not_reported():
