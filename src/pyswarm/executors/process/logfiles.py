@@ -4,8 +4,6 @@ Logs are rotated into numbered files (*generations*), which are read in order. A
 once a newer file exists. An incomplete record is left for the next read.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

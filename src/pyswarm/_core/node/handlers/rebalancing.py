@@ -4,8 +4,6 @@ The request only marks the tasks; ``orchestrator.moves`` moves them. Tasks that 
 the computation are skipped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from pyswarm._base.machine import Reason
