@@ -1,13 +1,13 @@
 """Refuses a job, such as a backup, that could miss the node of another service's local volume."""
 
-from __future__ import annotations
-
 from pyswarm._core.orchestrator.fit import meets_constraints
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import FailedPrecondition
+from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.settings.policies import STICKY, volume_uses
 from pyswarm.model.specs import ServiceSpec
-from pyswarm.scheduler.matching.neighbours import on_neighbours
+from pyswarm.scheduler.matching.constraint import Neighbours
+from pyswarm.scheduler.matching.neighbours import ConstrainedService, mentions, on_neighbours
 
 
 def check_shared_volumes(tx: Transaction, mark: int) -> None:
@@ -25,7 +25,7 @@ def _check(view: Reader, spec: ServiceSpec, old: ServiceSpec | None) -> None:
     for volume, is_job in uses:
         for other in view.select("service", "local_volume", (volume, not is_job)):
             job, writer = (spec, other.spec) if is_job else (other.spec, spec)
-            if _leave_a_choice(view, job.task.placement.constraints):
+            if _may_miss(view, job, volume):
                 raise FailedPrecondition(
                     f"job {job.name} shares the local volume {volume} with service {writer.name}, "
                     "but may run on another node, where that volume is empty",
@@ -34,8 +34,15 @@ def _check(view: Reader, spec: ServiceSpec, old: ServiceSpec | None) -> None:
                 )
 
 
-def _leave_a_choice(view: Reader, constraints: tuple[str, ...]) -> bool:
-    """Return whether constraints ask for no neighbour, and leave several nodes to choose from."""
-    if any(constraint.equal for constraint in on_neighbours(constraints)):
-        return False
-    return sum(meets_constraints(node, constraints) for node in view.nodes()) > 1
+def _may_miss(view: Reader, job: ServiceSpec, volume: str) -> bool:
+    """Return whether a job has a choice of nodes, and its constraints can be met without a writer
+    of the volume: by a node alone, or by the tasks of other services."""
+    texts = job.task.placement.constraints
+    calls = ConstrainedService("", job.name, job.labels.get(NAMESPACE, ""), texts).calls
+    named = [one.spec for one in view.services() if any(mentions(texts, one.spec.name))]
+    others = [one.name for one in named if volume not in dict(volume_uses(one))]
+    seen = Neighbours([name for other in others for name in calls(other)], ())
+    nodes = [node for node in view.nodes() if meets_constraints(node, texts)]
+    return len(nodes) > 1 and any(
+        all(constraint.matches(node, seen) for constraint in on_neighbours(texts)) for node in nodes
+    )

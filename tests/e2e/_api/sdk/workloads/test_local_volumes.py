@@ -61,12 +61,20 @@ def db_and_job(db, job):
 
 @pytest.mark.parametrize("step", [1, -1])
 @pytest.mark.parametrize(
-    "job", [{}, {"mounts": ["rows:/data:ro"]}, {"constraints": ["services!=web"]}]
+    "job",
+    [
+        {},
+        {"mounts": ["rows:/data:ro"]},
+        {"constraints": ["services!=web"]},
+        {"constraints": ["services==web"]},
+        {"constraints": ["services in (db, web)"]},
+        {"constraints": ["services==db or node.hostname==b"]},
+    ],
 )
 def test_a_job_that_could_miss_the_node_of_a_databases_volume_is_refused(job, step):
     nodes = [placement.node("a"), placement.node("b")]
     with pytest.raises(FailedPrecondition, match="backup shares the local volume rows with"):
-        placement.fleet(nodes, db_and_job({}, job)[::step]).settled()
+        placement.fleet(nodes, [placement.service("web"), *db_and_job({}, job)[::step]]).settled()
 
 
 @pytest.mark.parametrize(
@@ -74,6 +82,7 @@ def test_a_job_that_could_miss_the_node_of_a_databases_volume_is_refused(job, st
     [
         ({}, {}, "a"),
         ({}, {"constraints": ["services==db"]}, "ab"),
+        ({}, {"constraints": ["services==*", "services!=web"]}, "ab"),
         ({}, {"constraints": ["node.hostname==a"]}, "ab"),
         ({}, {"sticky": False}, "ab"),
         ({}, {"mode": "global-job"}, "ab"),
@@ -121,6 +130,12 @@ async def test_a_stack_is_judged_by_its_final_specs_and_refused_as_a_whole(tmp_p
         backup["deploy"]["placement"] = {"constraints": ["services==db"]}
         await deploy(db=db, job=backup)
         assert len(await cluster.services.list()) == 2
+
+        await cluster.services.create("db", image="db")  # the job's constraint matches this too
+        with pytest.raises(FailedPrecondition, match="shop_copy shares the local volume"):
+            await deploy(db=db, job=backup, copy=backup)
+        backup["deploy"]["placement"] = {"constraints": ["services==shop_db"]}
+        await deploy(db=db, job=backup, copy=backup)
 
 
 def test_a_database_with_a_job_from_a_smaller_swarm_can_still_be_updated():
