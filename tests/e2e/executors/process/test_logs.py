@@ -14,8 +14,6 @@ from pyswarm.errors import Internal
 from pyswarm.executors.process.logfiles import LogReader, generations
 from pyswarm.executors.process.logwriter import LINE_BYTES_MAX, MAGIC, RECORD, Log
 
-pytestmark = pytest.mark.long
-
 
 def record(time: float, data: bytes) -> bytes:
     return RECORD.pack(time, 1, len(data)) + data
@@ -185,6 +183,7 @@ def test_a_log_whose_directory_cannot_be_restored_loses_lines_and_nothing_else(t
     assert log.write(1, b"lost\n") and log.has_lost_lines
 
 
+@pytest.mark.long
 async def test_a_given_executor_keeps_logs_in_the_directory_of_its_node(tmp_path) -> None:
     async with Cluster.init(state_dir=tmp_path, executor=ProcessExecutor()) as cluster:
         job = await cluster.services.create("job", command=["echo", "hi"], mode="replicated-job")
