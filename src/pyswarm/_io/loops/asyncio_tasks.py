@@ -176,7 +176,7 @@ def _stop_once(
     return stop
 
 
-def cancel_repeatedly(task: asyncio.Task[Any], rounds: int = FORCED_CANCEL_ROUNDS) -> None:
-    """Cancel ``task`` in several consecutive rounds of its loop."""
-    if task.cancel() and rounds > 1:
-        task.get_loop().call_soon(cancel_repeatedly, task, rounds - 1)
+def cancel_repeatedly(cancel: Callable[[], bool], rounds: int = FORCED_CANCEL_ROUNDS) -> None:
+    """Call ``cancel`` in several consecutive rounds of the running loop, while it returns True."""
+    if cancel() and rounds > 1:
+        asyncio.get_running_loop().call_soon(cancel_repeatedly, cancel, rounds - 1)

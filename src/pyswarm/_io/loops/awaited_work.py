@@ -89,15 +89,15 @@ class AwaitedWork:
         for follower in [*self.followers.values()]:
             follower.insist()
 
-    def force(self, cancel: Callable[[], object]) -> None:
-        """Cancel again, even if that interrupts a clean-up. This calls ``cancel`` for the task, or
-        cancels its children if the task is already waiting for them in :meth:`finish`."""
+    def force(self) -> bool:
+        """Cancel again, even if that interrupts a clean-up, and return whether to repeat that. Once
+        the task waits in :meth:`finish`, which must go on, only its children are cancelled."""
         self.respects_shields = lambda: False
         if self._on_cancel is None:
-            cancel()
-        else:
-            for follower in self._children():
-                follower.cancel()
+            return self._task.cancel()
+        for follower in self._children():
+            follower.cancel()
+        return False
 
     async def finish(
         self,

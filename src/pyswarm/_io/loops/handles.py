@@ -416,7 +416,7 @@ class AsyncioLoop(Loop):
     def forced_canceller(self) -> Callable[[], None]:
         task = asyncio.current_task()
         assert task is not None
-        return partial(self.soon, partial(cancel_repeatedly, task))
+        return partial(self.soon, partial(cancel_repeatedly, task.cancel))
 
     def guest(self) -> TrioLoop | None:
         return self._loop._trio_guest() if isinstance(self._loop, TrioHost) else None

@@ -31,6 +31,7 @@ from pyswarm._io.loops import (
     trio_loop,
     user_loop,
 )
+from pyswarm._io.loops.asyncio_tasks import cancel_repeatedly
 from pyswarm._io.loops.calls import Call, NodeStopped, nothing
 from pyswarm._io.observe import announce_error, log_event
 from pyswarm._io.virtual.determinism import report_wrong_loop
@@ -275,7 +276,7 @@ class SupervisedCall:
                 return await resolve(function, *args) if is_wanted else None
             with loop.tasks.following(self.is_protected) as work:
                 self._insist = partial(loop.soon, work.insist)
-                self._cancel_again = partial(loop.soon, partial(work.force, self._cancel_again))
+                self._cancel_again = partial(loop.soon, partial(cancel_repeatedly, work.force))
                 try:
                     result = await resolve(function, *args)
                 except (Exception, BaseExceptionGroup, asyncio.CancelledError, SystemExit) as error:

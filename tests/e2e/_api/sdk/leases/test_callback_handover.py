@@ -489,6 +489,29 @@ def test_the_loss_of_the_lease_interrupts_a_clean_up(nesting):
     in_virtual_time(singleton, case)
 
 
+def test_a_thread_is_still_awaited_after_a_lost_lease_has_interrupted_the_clean_up():
+    async def case(replicas):
+        async def function(lease):
+            if replicas.history:
+                replicas.history.append("new began")
+                await forever()
+            try:
+                await asyncio.to_thread(replicas.blocking_step)
+            finally:
+                try:
+                    await forever()
+                finally:
+                    asyncio.get_running_loop().call_later(0.3, replicas.thread_may_end.set)
+
+        async with replicas.cluster.singleton("job", function, ttl=4):
+            await replicas.until("old began")
+            await replicas.cluster.locks.release("job")
+            await replicas.until("new began")
+        assert replicas.history == IN_TURN
+
+    in_real_time(singleton, case)
+
+
 def test_a_shielded_task_is_cancelled_when_its_failed_function_gives_up_the_lease():
     async def case(replicas):
         task = asyncio.create_task(anyio_shield(replicas, 2 * TTL))
