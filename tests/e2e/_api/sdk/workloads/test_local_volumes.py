@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from pyswarm import Blocked, Drain, FailedPrecondition, service_spec
+from pyswarm._core.node.handlers import control, shared_volumes
 from pyswarm.model.encoding.format_gates import STICKY_VOLUMES_FORMAT
 from pyswarm.testing import LocalSwarm, placement
 from support.format_versions import found_swarms_in
@@ -51,6 +52,47 @@ def test_a_task_that_never_ran_passes_the_node_on():
     assert nodes_of_db({"constraints": ["node.hostname==typo"]}, {}) == "a"
 
 
+@pytest.mark.parametrize("is_older", [False, True])
+@pytest.mark.parametrize("mounts", [["other:/data"], []])
+async def test_a_late_rollback_finds_the_volumes_that_an_update_has_dropped(mounts, is_older):
+    fleet = placement.fleet([placement.node("a", role="manager"), placement.node("b")], [])
+    async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
+        cluster = await swarm.leader()
+        await cluster.update(task_history_retention_limit=1)
+        a, b = [await cluster.nodes.get(name) for name in "ab"]
+        await b.update(availability="pause")
+        db = await cluster.services.create("db", image="db", replicas=2, mounts=["rows:/data"])
+        await swarm.advance(60)
+        await b.update(availability="active")
+        await db.update(mounts=mounts, constraints=["node.hostname==b"], update_monitor=300)
+        await swarm.advance(20)
+        if is_older:
+            await db.update(env={"V": "2"})
+            await swarm.advance(20)
+        assert [task.node_id for task in await db.running()] == [b.id] * 2
+
+        await cluster.services.create(
+            "busy", image="busy", replicas=4, constraints=[f"node.id=={a.id}"]
+        )
+        await (db.update(mounts=["rows:/data"], constraints=[]) if is_older else db.rollback())
+        await swarm.advance(60)
+        assert [task.node_id for task in await db.running()] == [a.id] * 2
+
+
+async def test_a_slot_keeps_no_task_for_a_volume_that_no_rollback_can_restore():
+    fleet = placement.fleet([placement.node("a", role="manager")], [])
+    async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
+        cluster = await swarm.leader()
+        await cluster.update(task_history_retention_limit=1)
+        web = await cluster.services.create("web", image="web", mounts=["files-0:/files"])
+        for release in range(1, 6):
+            await swarm.advance(600)
+            await web.update(mounts=[f"files-{release}:/files"])
+        await swarm.advance(600)
+        volumes = {task.spec.container.mounts[0].source for task in await web.tasks()}
+        assert volumes == {"files-4", "files-5"}
+
+
 def db_and_job(db, job):
     keywords = {"image": "app", "mounts": ["rows:/data"]}
     return [
@@ -68,6 +110,8 @@ def db_and_job(db, job):
         {"constraints": ["services!=web"]},
         {"constraints": ["services==web"]},
         {"constraints": ["services in (db, web)"]},
+        {"constraints": ["services==WEB"]},
+        {"constraints": ["services==w*"]},
         {"constraints": ["services==db or node.hostname==b"]},
     ],
 )
@@ -136,6 +180,57 @@ async def test_a_stack_is_judged_by_its_final_specs_and_refused_as_a_whole(tmp_p
             await deploy(db=db, job=backup, copy=backup)
         backup["deploy"]["placement"] = {"constraints": ["services==shop_db"]}
         await deploy(db=db, job=backup, copy=backup)
+
+
+async def test_a_stack_can_be_rolled_back_to_such_a_job_but_the_job_alone_cannot(tmp_path):
+    fleet = placement.fleet([placement.node("a", role="manager")], [])
+
+    def deploy(*constraints):
+        db = {"image": "db", "volumes": ["rows:/data"]}
+        job = {"mode": "replicated-job", "placement": {"constraints": constraints}}
+        services = {"db": db, "job": {**db, "deploy": job}}
+        (file := tmp_path / "stack.yml").write_text(
+            json.dumps({"services": services, "volumes": {"rows": None}})
+        )
+        return cluster.stacks.deploy("shop", file)
+
+    async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
+        cluster = await swarm.leader()
+        await deploy()
+        await swarm.join("b")
+        stack, job = await deploy("services==db"), await cluster.services.get("shop_job")
+        with pytest.raises(FailedPrecondition, match="where that volume is empty"):
+            await deploy("node.hostname!=other")
+        with pytest.raises(FailedPrecondition, match="where that volume is empty"):
+            await job.rollback()
+        await stack.rollback()
+        await job.refresh()
+        assert job.spec.task.placement.constraints == ()
+
+        await job.update(constraints=["services==db"])
+        await stack.rollback()  # this undoes only the job's own update
+        await job.refresh()
+        assert job.spec.task.placement.constraints == ()
+
+
+async def test_a_batch_reads_only_each_jobs_neighbour_and_pauses_in_between(tmp_path, monkeypatch):
+    services, seen, check = {}, [], control.check_shared_volumes
+    for n in range(10):
+        job = {"mode": "replicated-job", "placement": {"constraints": [f"services==db{n}"]}}
+        services[f"db{n}"] = {"image": "db", "volumes": [f"v{n}:/data"]}
+        services[f"job{n}"] = {**services[f"db{n}"], "deploy": job}
+    file = tmp_path / "stack.yml"
+    file.write_text(
+        json.dumps({"services": services, "volumes": {f"v{n}": None for n in range(10)}})
+    )
+    monkeypatch.setattr(shared_volumes, "mentions", lambda *_: seen.append("read") or [True])
+    monkeypatch.setattr(
+        control, "check_shared_volumes", lambda *args: (seen.append("pause") for _ in check(*args))
+    )
+    fleet = placement.fleet([placement.node("a", role="manager"), placement.node("b")], [])
+    async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
+        await (await swarm.leader()).stacks.deploy("shop", file)
+    assert seen == ["read", "pause"] * 10
 
 
 def test_a_database_with_a_job_from_a_smaller_swarm_can_still_be_updated():
