@@ -7,8 +7,6 @@ leases and the position at which the search for a free address continues are der
 objects in the store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

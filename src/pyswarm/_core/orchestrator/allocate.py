@@ -16,8 +16,6 @@ the address of the most recently created holder (see the module ``recent``), so 
 the same addresses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 

@@ -13,8 +13,6 @@ Only losses that no one has announced count. Half-way to their limit, a task bec
 Suspects on one node run one at a time, so that the guilty one takes no others with it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from math import inf
 

@@ -7,8 +7,6 @@ costs time only for the keys that are taken. New keys enter the heap when the ne
 large batch by sorting, and a small batch by pushing each key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from heapq import heappop, heappush
 from typing import Any, Generic, TypeVar

@@ -4,8 +4,6 @@ An update that pulls first can give thousands of slots a candidate at once. A sl
 only when its tasks or their nodes change, or when the budget has a place for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pyswarm._core.orchestrator.backlog import Backlog

@@ -10,8 +10,6 @@ old tokens. A node that reports no certificate needs no renewal: its transport a
 without a certificate.
 """
 
-from __future__ import annotations
-
 from pyswarm._base.deadlines import Deadlines
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.backlog import Backlog

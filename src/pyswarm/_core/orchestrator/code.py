@@ -1,7 +1,5 @@
 """Removes the parts of code that no service, rollback or unfinished task needs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pyswarm._base.env import Rng

@@ -9,8 +9,6 @@ run of a job waits in the same way. The update of any other service is *deferred
 before its first slot, under the rules of :mod:`.approval`, until the conditions are met.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from pyswarm._core.orchestrator.conditions import is_cancelled, is_job, is_pinned

@@ -11,8 +11,6 @@ constraints that the task was created with are sufficient too. If a replicated s
 the tasks that violate its constraints are not rejected, but leave as in a drain (see ``leaving``).
 """
 
-from __future__ import annotations
-
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.fit import is_allowed_on
 from pyswarm._core.orchestrator.leaving import must_leave

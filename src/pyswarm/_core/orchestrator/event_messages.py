@@ -5,8 +5,6 @@ Docker's wording, which Docker's clients show and users search for. :func:`descr
 translates it to a plain description, and :func:`describe_problem` prefers the node's note.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Checks whether a node, and the tasks on it, meet a service's constraints."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from pyswarm._core.store import Reader

@@ -6,8 +6,6 @@ members are stopped here. Second, if a member is lost during an update whose new
 node, its successor gets the old spec. Otherwise the gang would stop permanently.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from pyswarm._core.orchestrator.approval import service_for_successor

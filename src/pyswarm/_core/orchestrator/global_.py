@@ -21,8 +21,6 @@ over by then, that task is replaced at once. If the service has a budget, the up
 instead, because many nodes may come back together.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 

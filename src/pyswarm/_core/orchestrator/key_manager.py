@@ -4,8 +4,6 @@ The secret is derived from a key that only managers have and from the number of 
 that have passed since the Unix epoch. So the store needs only that number, and no further secret.
 """
 
-from __future__ import annotations
-
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.store import Changes, Reader, Transaction

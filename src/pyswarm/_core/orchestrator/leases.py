@@ -11,8 +11,6 @@ When a new turn begins, the previous turn was either committed or dropped. The v
 turn is based on shows which of the two happened, and the leases of a dropped turn are undone.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from typing import Any

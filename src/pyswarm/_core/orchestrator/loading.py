@@ -1,7 +1,5 @@
 """Lets a reconciler spread long work over several steps: its rebuilding, and its part of a turn."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pyswarm._core.store import Transaction

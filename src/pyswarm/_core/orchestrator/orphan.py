@@ -8,8 +8,6 @@ This reconciler also handles a node that still sends heartbeats but reports an o
 executor: it marks that node as down when its grace period ends at ``down_at``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pyswarm._base.deadlines import Deadlines

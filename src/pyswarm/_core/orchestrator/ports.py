@@ -6,8 +6,6 @@ the service keeps as long as it publishes the same target port. The scheduler ta
 ports.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Sequence
 

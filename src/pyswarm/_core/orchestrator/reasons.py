@@ -4,8 +4,6 @@ Each change has a :class:`~pyswarm._base.machine.Reason`. Programs compare its c
 :func:`sentence` turns code and arguments into text for display.
 """
 
-from __future__ import annotations
-
 from pyswarm._base.machine import Reason
 
 CODES: dict[str, str] = {

@@ -5,8 +5,6 @@ an address or port), so every manager computes the same position. Holders are ke
 New holders nearly always sort last, and removed holders are skipped when a lookup reaches them.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from typing import Generic, TypeVar
 

@@ -10,8 +10,6 @@ such a task gets the desired state REMOVE, and the reaper deletes it once it has
 task's address is not leased again while it may still be in use.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping
 from itertools import count, islice

@@ -10,8 +10,6 @@ then monitored here. If one fails, and the other change cannot be the cause beca
 task or was rolled back, the service gets a previous spec with the old version again.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

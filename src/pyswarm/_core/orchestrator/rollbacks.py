@@ -4,8 +4,6 @@ A rollback changes the service. That change triggers the service's controller, w
 failed spec again. Each iteration of this loop stops a healthy replica, so it needs a back-off.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

@@ -6,8 +6,6 @@ a :class:`Run` keeps the number of slots in progress, the slots that became free
 lowest slot number that was never used. A ``Run`` is a cache of the tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum
 

@@ -15,8 +15,6 @@ Reconcilers read the roles from :class:`Slot`, and decide when an event happens.
 :func:`change_slot`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum, auto
 from operator import attrgetter

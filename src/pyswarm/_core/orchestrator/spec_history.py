@@ -8,8 +8,6 @@ A release that has only just started may still crash. The history therefore reac
 PROVEN spec. That is usually the previous spec, and then no further spec is stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from pyswarm._core.orchestrator.reasons import because

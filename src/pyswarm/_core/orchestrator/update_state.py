@@ -8,8 +8,6 @@ Approval is independent of the phase. An update with ``pause-after`` awaits it f
 gets it when it is resumed from HELD, and keeps it until the service gets another template.
 """
 
-from __future__ import annotations
-
 import math
 from enum import Enum, auto
 
