@@ -93,6 +93,31 @@ async def test_a_slot_keeps_no_task_for_a_volume_that_no_rollback_can_restore():
         assert volumes == {"files-4", "files-5"}
 
 
+async def test_the_task_that_is_kept_for_a_volume_displaces_no_other_from_the_history():
+    fleet = placement.fleet([placement.node("a", role="manager")], [])
+    async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
+        cluster = await swarm.leader()
+        await cluster.update(task_history_retention_limit=2)
+        db = await cluster.services.create("db", image="db", mounts=["rows:/d"], update_monitor=300)
+        await swarm.advance(60)
+        for version in "123":
+            await db.update(mounts=["other:/d"], env={"V": version})
+            await swarm.advance(20)
+        volumes = sorted(task.spec.container.mounts[0].source for task in await db.tasks())
+        assert volumes == ["other", "other", "rows"]
+
+
+async def test_a_database_can_be_rolled_back_to_a_volume_that_a_job_has_inspected():
+    fleet = placement.fleet([placement.node("a", role="manager"), placement.node("b")], [])
+    async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
+        cluster, specs = await swarm.leader(), db_and_job({}, {})
+        db = await cluster.services.create(spec=specs[0])
+        await db.update(mounts=["other:/data"])
+        await cluster.services.create(spec=specs[1])
+        await db.rollback()
+        assert db.spec.task.container.mounts[0].source == "rows"
+
+
 def db_and_job(db, job):
     keywords = {"image": "app", "mounts": ["rows:/data"]}
     return [
