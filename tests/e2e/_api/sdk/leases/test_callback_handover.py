@@ -17,6 +17,7 @@ import pytest
 
 from pyswarm import CallableExecutor, Cluster, LeaseLost
 from pyswarm._io import internals
+from pyswarm._io.loops.asyncio_tasks import FORCED_CANCEL_ROUNDS
 from pyswarm.testing import LocalSwarm, VirtualEventLoop
 
 anyio = pytest.importorskip("anyio")
@@ -485,6 +486,25 @@ def test_the_loss_of_the_lease_interrupts_a_clean_up(nesting):
             await replicas.cluster.locks.release("job")
             await asyncio.sleep(TTL)
         assert replicas.history == ["old began"]
+
+    in_virtual_time(singleton, case)
+
+
+def test_the_loss_of_the_lease_interrupts_several_steps_of_a_clean_up_at_once():
+    async def case(replicas):
+        async def function(lease):
+            if not replicas.history:
+                replicas.history.append("old began")
+                for _ in range(1 + FORCED_CANCEL_ROUNDS):
+                    with suppress(asyncio.CancelledError):
+                        await forever()
+                replicas.history.append("old ended")
+
+        async with singleton(replicas.cluster, function):
+            await replicas.until("old began")
+            await replicas.cluster.locks.release("job")
+            await asyncio.sleep(TTL / 4 + TTL / 10 + 1)  # a renewal, and one forced cancellation
+            assert replicas.history == IN_TURN[:2]
 
     in_virtual_time(singleton, case)
 

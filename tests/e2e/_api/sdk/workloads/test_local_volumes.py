@@ -93,18 +93,27 @@ async def test_a_slot_keeps_no_task_for_a_volume_that_no_rollback_can_restore():
         assert volumes == {"files-4", "files-5"}
 
 
-async def test_the_task_that_is_kept_for_a_volume_displaces_no_other_from_the_history():
+@pytest.mark.parametrize(
+    ("mode", "limit", "updates", "history"),
+    [
+        ("replicated", 2, "bbb", "abb"),
+        ("replicated", 5, "bbbbc", "abbbbc"),
+        ("global", 2, "bbb", "bb"),  # its tasks cannot move
+    ],
+)
+async def test_a_task_that_is_kept_for_a_volume_displaces_no_other(mode, limit, updates, history):
     fleet = placement.fleet([placement.node("a", role="manager")], [])
     async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
         cluster = await swarm.leader()
-        await cluster.update(task_history_retention_limit=2)
-        db = await cluster.services.create("db", image="db", mounts=["rows:/d"], update_monitor=300)
+        await cluster.update(task_history_retention_limit=limit)
+        keywords = {"image": "db", "mode": mode, "update_monitor": 300}
+        db = await cluster.services.create("db", mounts=["data-a:/data"], **keywords)
         await swarm.advance(60)
-        for version in "123":
-            await db.update(mounts=["other:/d"], env={"V": version})
+        for version, name in enumerate(updates):
+            await db.update(mounts=[f"data-{name}:/data"], env={"V": str(version)})
             await swarm.advance(20)
-        volumes = sorted(task.spec.container.mounts[0].source for task in await db.tasks())
-        assert volumes == ["other", "other", "rows"]
+        volumes = (task.spec.container.mounts[0].source for task in await db.tasks())
+        assert "".join(sorted(volume[-1] for volume in volumes)) == history
 
 
 async def test_a_database_can_be_rolled_back_to_a_volume_that_a_job_has_inspected():
