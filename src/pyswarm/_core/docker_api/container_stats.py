@@ -5,8 +5,6 @@ the host's CPU usage. Values that pyswarm does not measure (traffic, disks, cach
 null, as in Docker on kernels that do not report them.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from pyswarm._core.docker_api.host_info import HostInfo

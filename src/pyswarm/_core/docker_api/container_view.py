@@ -1,7 +1,5 @@
 """A task in the form of a container: as a row of the list, and in full for ``inspect``."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from typing import Any, TypeAlias

@@ -6,8 +6,6 @@ Creating containers is not supported. A task has no standard input: what an atta
 discarded.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Generator, Mapping, Sequence
 from functools import partial

@@ -1,8 +1,6 @@
 """Queries to registries: an image's digest, which clients pin in services, and login. Credentials
 are only tried, and neither stored nor logged."""
 
-from __future__ import annotations
-
 import json
 import re
 from base64 import urlsafe_b64encode

@@ -6,8 +6,6 @@ have no events. Leadership and reachability are not in the store, so node update
 them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import partial

@@ -6,8 +6,6 @@ As in Docker, a command that cannot start gives the reason as its output, with t
 127 if it was not found.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from typing import Any
 

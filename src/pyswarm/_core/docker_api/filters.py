@@ -4,8 +4,6 @@ The form is ``{"name": ["a", "b"]}``, or ``{"name": {"a": true}}`` from older cl
 must match at least one value of every filter, and all values of the ``label`` filter.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, TypeAlias, TypeVar

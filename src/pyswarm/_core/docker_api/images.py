@@ -5,8 +5,6 @@ clients pull before they use it. Pulling an unknown image fails with the error o
 lacks the image.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Mapping
 from fnmatch import fnmatchcase
 from typing import Any

@@ -9,8 +9,6 @@ these are requested::
 If lines are missing, a frame of stream 3 at the end gives the reason.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from decimal import Decimal, InvalidOperation
 from functools import partial

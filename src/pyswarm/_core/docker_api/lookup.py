@@ -4,8 +4,6 @@ A reference is an exact id, else an exact name, else a unique prefix of an id. T
 it before it calls the managers, so these errors lack the prefix ``rpc error: …``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from operator import attrgetter
 from typing import Any

@@ -5,8 +5,6 @@ same request to the same swarm gets the same answer. If another request takes th
 next attempt generates a different name.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 from pyswarm._base.env import Entropy

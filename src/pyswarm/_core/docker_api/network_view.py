@@ -5,8 +5,6 @@ that a task or the load balancer of this node is attached to. For other networks
 in the list. A worker only knows its own networks and tasks, so it shows no peers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``/nodes``: list, inspect, update, remove."""
 
-from __future__ import annotations
-
 import attrs
 
 from pyswarm._base.steps import SERVICE_COST, Steps, convert, select

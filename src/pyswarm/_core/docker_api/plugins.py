@@ -1,7 +1,5 @@
 """``/plugins``: an empty list, because clients expect the route."""
 
-from __future__ import annotations
-
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.messages import Conversation, HttpRequest, Route
 from pyswarm._core.docker_api.rendering import json_response

@@ -5,8 +5,6 @@ differ. Registry credentials are never returned, so an update without any keeps 
 or the previous spec. Images are not pinned: since API 1.30, clients do that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """``/swarm``: create, join, leave, unlock, update and inspect the swarm."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pyswarm._core.docker_api.bodies import BOOL, STRING, UINT32, List, Struct, decode

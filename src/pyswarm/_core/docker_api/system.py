@@ -1,7 +1,5 @@
 """``/_ping``, ``/version`` and ``/info``, which answer in every state of the node."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

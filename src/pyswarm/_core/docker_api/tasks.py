@@ -1,7 +1,5 @@
 """``/tasks``: list and inspect."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 

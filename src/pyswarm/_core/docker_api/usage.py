@@ -1,7 +1,5 @@
 """``/system/df``: the objects that take space on the node's disk. Their sizes are unknown."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The supported API versions: from 1.24 (Docker 1.12, the first with swarm mode) to 1.52."""
 
-from __future__ import annotations
-
 from pyswarm._core.docker_api.errors import Refused
 from pyswarm._core.docker_api.messages import ApiVersion
 

@@ -1,7 +1,5 @@
 """``/volumes``: directories on this node that outlive the tasks that use them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Maps each type of effect to the invariant checkers that observe it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -5,8 +5,6 @@ deletes the fields that newer engines and other clients have set. So only the di
 old and the new spec is applied, to the engine's JSON of the old spec.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 IDENTITY_FIELDS = ("Target", "SecretID", "ConfigID", "TargetPort", "Subnet", "Name", "Kind")

@@ -2,8 +2,6 @@
 :mod:`pyswarm._core.docker_api.errors`.
 """
 
-from __future__ import annotations
-
 import re
 
 from pyswarm import errors

@@ -10,8 +10,6 @@ the labels, the engine itself compares the payloads: it accepts an update of a s
 has the same payload, and refuses any other.
 """
 
-from __future__ import annotations
-
 import hmac
 
 from pyswarm._core.docker_api.convert.objects import Json

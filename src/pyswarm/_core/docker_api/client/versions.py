@@ -4,8 +4,6 @@ Requests use the engine's own version of the API. Older engines lack some object
 fields elsewhere. The docker CLI adapts its requests in the same way.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

@@ -5,8 +5,6 @@ It raises the errors of Docker's conversion, with its messages (moby
 type is a bind mount, empty bind options are dropped, and an unknown isolation is the default.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Collection
 from typing import Any

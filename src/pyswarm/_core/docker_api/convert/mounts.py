@@ -1,7 +1,5 @@
 """Conversion of a container's mounts."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection
 from typing import Any

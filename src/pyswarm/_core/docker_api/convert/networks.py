@@ -1,7 +1,5 @@
 """Conversion of networks: create requests, lists and inspection, and the attachments of tasks."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from ipaddress import ip_network

@@ -1,7 +1,5 @@
 """Conversion of nodes."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

@@ -8,8 +8,6 @@ defaults.
 Engines of other versions may send unknown fields, which are ignored, and may omit known ones.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Conversion of secrets and configs. A secret's payload is never shown."""
 
-from __future__ import annotations
-
 import base64
 from typing import Any
 

@@ -5,8 +5,6 @@ Like any other task, it gets an address, DNS names and a load balancer on its no
 cannot be removed while it exists.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from ipaddress import ip_address, ip_network

@@ -1,7 +1,5 @@
 """Records what a service waits for; :mod:`~pyswarm._core.orchestrator.depends_on` has the rules."""
 
-from __future__ import annotations
-
 from pyswarm._base.machine import Reason
 from pyswarm._core.orchestrator.conditions import is_job
 from pyswarm._core.orchestrator.depends_on import awaited_services, rolled_back_dependencies

@@ -1,7 +1,5 @@
 """The request handlers for extensions (kinds of custom objects) and resources (their instances)."""
 
-from __future__ import annotations
-
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.base.context import Context
 from pyswarm._core.store import Transaction

@@ -4,8 +4,6 @@ Refusing them would break stack files and programs that work. Each warning names
 explains why it has no effect and what to do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import attrs

@@ -17,8 +17,6 @@ Anything else              The run continues, unless it has failed with nothing 
 =========================  ================================================================
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

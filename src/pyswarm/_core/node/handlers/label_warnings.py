@@ -1,7 +1,5 @@
 """Warnings about placement rules whose labels do not tell the nodes of a swarm apart."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from pyswarm._core.orchestrator.fit import meets_constraints

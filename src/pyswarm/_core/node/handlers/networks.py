@@ -1,7 +1,5 @@
 """The request handlers for networks: creation, removal, and the results of custom IPAM drivers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from pyswarm._base.machine import Reason

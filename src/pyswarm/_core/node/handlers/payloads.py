@@ -5,8 +5,6 @@ The runtime checks a payload's size before encrypting it; names, duplicates and 
 here.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from pyswarm._base.machine import Reason

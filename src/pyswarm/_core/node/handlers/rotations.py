@@ -6,8 +6,6 @@ Only such records make two objects versions of each other: ``token`` and ``token
 unrelated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 The loader can then report all errors in a file before any request is sent.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any

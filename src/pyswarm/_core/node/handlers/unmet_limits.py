@@ -1,7 +1,5 @@
 """Warnings about budgets and limits per label that are valid, but that a swarm cannot keep."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

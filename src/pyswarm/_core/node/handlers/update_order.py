@@ -5,8 +5,6 @@ tasks publish the same fixed port on the host, the new task needs a node that ha
 Without such a node the two tasks wait for each other forever, so the user must choose stop-first.
 """
 
-from __future__ import annotations
-
 from pyswarm._core.orchestrator.global_ import needs_task_on
 from pyswarm._core.orchestrator.task import is_wanted
 from pyswarm._core.store import Reader

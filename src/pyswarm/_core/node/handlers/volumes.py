@@ -4,8 +4,6 @@ Only a volume's labels and availability can be changed. The program that calls t
 records in the object what they did: creation, publication to nodes, deletion.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pyswarm._base.machine import Reason

@@ -15,8 +15,6 @@ A predecessor that is a replica of ``Cluster.form`` is deleted instead. If it do
 again by itself.
 """
 
-from __future__ import annotations
-
 from pyswarm._base.machine import Reason
 from pyswarm._core.node.handlers.nodes import drop_replica, role_of
 from pyswarm._core.node.members.membership import node_of_member

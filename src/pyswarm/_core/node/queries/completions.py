@@ -4,8 +4,6 @@ Only the reader has its position, so any manager can continue. While the store's
 back to that position, only the slots that have changed since are read.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 
