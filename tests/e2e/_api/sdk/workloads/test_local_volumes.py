@@ -79,41 +79,43 @@ async def test_a_late_rollback_finds_the_volumes_that_an_update_has_dropped(moun
         assert [task.node_id for task in await db.running()] == [a.id] * 2
 
 
-async def test_a_slot_keeps_no_task_for_a_volume_that_no_rollback_can_restore():
-    fleet = placement.fleet([placement.node("a", role="manager")], [])
-    async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
-        cluster = await swarm.leader()
-        await cluster.update(task_history_retention_limit=1)
-        web = await cluster.services.create("web", image="web", mounts=["files-0:/files"])
-        for release in range(1, 6):
-            await swarm.advance(600)
-            await web.update(mounts=[f"files-{release}:/files"])
-        await swarm.advance(600)
-        volumes = {task.spec.container.mounts[0].source for task in await web.tasks()}
-        assert volumes == {"files-4", "files-5"}
-
-
 @pytest.mark.parametrize(
-    ("mode", "limit", "updates", "history"),
-    [
-        ("replicated", 2, "bbb", "abb"),
-        ("replicated", 5, "bbbbc", "abbbbc"),
-        ("global", 2, "bbb", "bb"),  # its tasks cannot move
-    ],
+    "steps",
+    ["rename 0 2 restore", "0 rename 2 restore", "0 rename restore 2", "rename 1 2 0 restore 2"],
 )
-async def test_a_task_that_is_kept_for_a_volume_displaces_no_other(mode, limit, updates, history):
+async def test_a_slot_finds_a_former_volume_although_scaling_has_removed_its_tasks(steps):
+    fleet = placement.fleet([placement.node("a", role="manager"), placement.node("b")], [])
+    async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
+        cluster = await swarm.leader()
+        a, b = [await cluster.nodes.get(name) for name in "ab"]
+        await b.update(availability="pause")
+        db = await cluster.services.create("db", image="db", replicas=2, mounts=["rows:/data"])
+        await swarm.advance(60)
+        await b.update(availability="active")
+        for step in steps.split():
+            if step == "rename":
+                await db.update(mounts=["other:/data"], **ON_B)
+            elif step == "restore":
+                await db.update(mounts=["rows:/data"], constraints=[])
+            else:
+                await db.scale(int(step))
+            await swarm.advance(60)
+        assert await running_on(db) == [a.id] * 2
+
+
+@pytest.mark.parametrize(("seconds", "remembered"), [(600, 8), (10, 9)])
+async def test_a_service_forgets_old_volumes_that_no_rollback_can_restore(seconds, remembered):
     fleet = placement.fleet([placement.node("a", role="manager")], [])
     async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
         cluster = await swarm.leader()
-        await cluster.update(task_history_retention_limit=limit)
-        keywords = {"image": "db", "mode": mode, "update_monitor": 300}
-        db = await cluster.services.create("db", mounts=["data-a:/data"], **keywords)
-        await swarm.advance(60)
-        for version, name in enumerate(updates):
-            await db.update(mounts=[f"data-{name}:/data"], env={"V": str(version)})
-            await swarm.advance(20)
-        volumes = (task.spec.container.mounts[0].source for task in await db.tasks())
-        assert "".join(sorted(volume[-1] for volume in volumes)) == history
+        web = await cluster.services.create("web", image="web", mounts=["files-0:/files"])
+        await swarm.advance(3600)
+        for release in range(1, 12):
+            await web.update(mounts=[f"files-{release}:/files"], update_monitor=300)
+            await swarm.advance(seconds)
+        await web.refresh()
+        names = [name for name, _ in web.value.former_volume_nodes]
+        assert names == [f"files-{n}" for n in (*range(10, 2, -1), 0)][:remembered]
 
 
 async def test_a_database_can_be_rolled_back_to_a_volume_that_a_job_has_inspected():
@@ -155,27 +157,89 @@ def test_a_job_that_could_miss_the_node_of_a_databases_volume_is_refused(job, st
         placement.fleet(nodes, [placement.service("web"), *db_and_job({}, job)[::step]]).settled()
 
 
+ON_A, ON_B = ({"constraints": [f"node.hostname=={name}"]} for name in "ab")
+READER = {"mode": "replicated", "mounts": ["rows:/data:ro"]}
+
+
+@pytest.mark.parametrize("step", [1, -1])
+@pytest.mark.parametrize(
+    ("db", "other"),
+    [
+        ({}, {"mode": "replicated"}),
+        ({}, READER),
+        ({}, READER | {"sticky": True}),
+        ({}, READER | {"mode": "global"}),
+        ({}, {"mode": "global-job"}),
+        ({}, ON_B),
+        (ON_A, {}),
+        (ON_A, ON_B),
+        ({"constraints": ["node.labels.disk==later"]}, {}),
+        ({"mode": "global"} | ON_A, {}),
+        ({"mode": "global"} | ON_A, READER | {"mode": "global"}),
+        ({"mode": "replicated-job"}, READER),
+        ({"mode": "replicated-job"}, {"mounts": ["rows:/data:ro"]}),
+    ],
+)
+def test_services_that_share_a_volume_but_perhaps_no_node_are_refused(db, other, step):
+    nodes = [placement.node("a"), placement.node("b")]
+    with pytest.raises(FailedPrecondition, match="shares the local volume rows with"):
+        placement.fleet(nodes, db_and_job(db, other)[::step]).settled()
+
+
+@pytest.mark.parametrize("step", [1, -1])
 @pytest.mark.parametrize(
     ("db", "job", "nodes"),
     [
         ({}, {}, "a"),
+        ({}, READER, "a"),
         ({}, {"constraints": ["services==db"]}, "ab"),
+        ({}, READER | {"constraints": ["services==db"]}, "ab"),
+        ({}, {"mode": "global-job", "constraints": ["services==db"]}, "ab"),
+        ({}, READER | {"mode": "global", "constraints": ["services==db"]}, "ab"),
         ({}, {"constraints": ["services==*", "services!=web"]}, "ab"),
-        ({}, {"constraints": ["node.hostname==a"]}, "ab"),
+        (ON_A, ON_A, "ab"),
         ({}, {"sticky": False}, "ab"),
-        ({}, {"mode": "global-job"}, "ab"),
-        ({}, {"mode": "replicated"}, "ab"),
+        ({}, READER | {"sticky": False}, "ab"),
         ({}, {"mounts": ["other:/data"]}, "ab"),
         ({"sticky": False}, {}, "ab"),
         ({"mode": "global"}, {}, "ab"),
+        ({"mode": "global"}, READER | ON_B, "ab"),
+        ({"mode": "global-job"}, READER, "ab"),
         ({"mode": "replicated-job"}, {}, "ab"),
-        ({"mounts": ["rows:/data:ro", "own:/own"]}, {}, "ab"),
+        (READER, READER, "ab"),
         (own := {"mounts": ["{{.Service.Name}}:/data"]}, own, "ab"),
     ],
 )
-def test_a_job_that_cannot_miss_a_databases_volume_or_may_do_so_starts(db, job, nodes):
-    fleet = placement.fleet(list(map(placement.node, nodes)), db_and_job(db, job))
-    assert {row.service for row in fleet.plan.assignments} == {"db", "backup"}
+async def test_services_that_cannot_miss_a_shared_volume_or_may_do_so_start(db, job, nodes, step):
+    first, *others = nodes
+    fleet = placement.fleet(
+        [placement.node(first, role="manager"), *map(placement.node, others)], []
+    )
+    async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
+        cluster = await swarm.leader()
+        services = [await cluster.services.create(spec=one) for one in db_and_job(db, job)[::step]]
+        await swarm.advance(30)
+        for service in services:
+            assert any(task.running_at for task in await service.tasks())
+
+
+@pytest.mark.parametrize("replicas", [0, 1])
+async def test_a_job_may_be_constrained_only_to_the_node_that_has_the_data(replicas):
+    async with database() as (swarm, cluster, db, home):
+        await db.scale(replicas)
+        await swarm.advance(60)
+        job = {"image": "app", "mode": "replicated-job", "mounts": ["rows:/data"]}
+        with pytest.raises(FailedPrecondition, match="where that volume is empty"):
+            await cluster.services.create("restore", constraints=["node.hostname==a"], **job)
+        await cluster.services.create("restore", constraints=[f"node.id=={home.id}"], **job)
+
+
+async def test_the_node_of_a_reader_does_not_count_as_that_of_the_data():
+    async with database(mounts=["rows:/data:ro"]) as (_, cluster, _, home):
+        with pytest.raises(FailedPrecondition, match="service db shares the local volume rows"):
+            await cluster.services.create(
+                "writer", image="app", mounts=["rows:/data"], constraints=[f"node.id=={home.id}"]
+            )
 
 
 async def test_a_backup_runs_beside_its_database_and_cannot_drop_that_constraint():
