@@ -102,7 +102,7 @@ class Need:
             "max_unavailable": self.budget,
             "generic": self.gpus and {"gpu": self.gpus},
             "ports": self.port and [f"{self.port}:80@host"],
-            "mounts": self.has_volume and ["out:/data" if self.is_job else "data:/data"],
+            "mounts": self.has_volume and ["{{.Service.Name}}:/data"],
             "max_replicas_per_node": self.per_node,
             "max_replicas_per": self.per_zone and {"zone": self.per_zone},
             "tolerations": self.tolerates and ["spot"],

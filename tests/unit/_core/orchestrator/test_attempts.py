@@ -3,10 +3,13 @@
 import pytest
 
 from pyswarm._core.node.handlers.nodes import record_status
+from pyswarm._core.orchestrator.attempts import is_suspect
 from pyswarm._core.orchestrator.job_state import JobState, read_run_status
 from pyswarm.model import EndCause, NodeState, RestartPolicy, TaskState, TaskStatus, replace
 from pyswarm.model.encoding.formats import FORMAT_LABEL
 from pyswarm.model.settings.label_settings import RETRY_EXIT_CODES
+from pyswarm.model.settings.policies import STICKY
+from pyswarm.model.specs import Replicated
 from support.reconciler_harness import WHY, ReconcilerHarness, ReplicatedJob, make_spec
 
 CRASH = TaskStatus(TaskState.FAILED, err="task: non-zero exit (1)", exit_code=1)
@@ -101,3 +104,37 @@ def test_a_search_ends_after_a_hundred_nodes():
     assert len(job.tasks(job.id)[-1].tally.tried_nodes) == 99
     job.end(NO_IMAGE, 1, has_run=False, pause=3)
     assert not job.tasks(job.id)[-1].tally.tried_nodes
+
+
+def test_an_index_is_suspected_after_half_of_its_late_losses():
+    job, suspected = Job(), []
+    for _ in range(51):
+        job.run(400)
+        job.node("n1", state=NodeState.DOWN)
+        job.node("n1", state=NodeState.READY)
+        job.run(20)
+        suspected.append(is_suspect(job.tasks(job.id)[-1]))
+    assert suspected == [False] * 49 + [True] * 2
+
+
+@pytest.mark.parametrize(("labels", "tried"), [({}, 1), ({STICKY: "true"}, 0)])
+def test_a_slot_that_is_bound_to_its_node_tries_no_other_after_a_failed_start(labels, tried):
+    swarm = ReconcilerHarness(2)
+    id = swarm.create(make_spec(mode=Replicated(1), labels=labels))
+    (task,) = swarm.tasks(id)
+    swarm.turn(lambda tx: record_status(tx, tx.task(task.id), NO_IMAGE, ""))
+    assert len(swarm.tasks(id)[-1].tally.tried_nodes) == tried
+
+
+def test_a_successor_that_waits_for_a_node_is_withdrawn_when_the_lost_task_reports_success():
+    job = Job()
+    job.run(10)
+    (first,) = job.tasks(job.id)
+    job.node("n1", state=NodeState.DOWN)
+    job.run(60)
+    assert job.tasks(job.id)[-1].desired_state is TaskState.READY
+    job.report(first, TaskState.COMPLETE)
+    job.node("n1", state=NodeState.READY)
+    job.run(60)
+    assert [task.id for task in job.tasks(job.id) if task.running_at] == [first.id]
+    assert job.state() is JobState.COMPLETED
