@@ -1,7 +1,6 @@
 """Data that only one node can provide, and that stays there when its task moves."""
 
 from collections.abc import Callable, Iterable
-from enum import IntEnum
 
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.specs import Mount, TaskSpec, VolumeOptions
@@ -11,14 +10,6 @@ NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs")
 """The types of file system with which the local volume driver mounts storage of other hosts."""
 SYSTEM_FOLDERS = ("/dev", "/etc", "/proc", "/run", "/sys", "/tmp", "/var/log", "/var/run")
 """The folders that a task mounts to reach its host, such as Docker's socket, not to keep data."""
-
-
-class VolumeUse(IntEnum):
-    """How a service uses a local volume. Of two services, that with the higher use owns it."""
-
-    READS = 0
-    JOB_WRITES = 1
-    WRITES = 2
 
 
 def is_local_volume(mount: Mount) -> bool:

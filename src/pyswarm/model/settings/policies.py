@@ -17,7 +17,7 @@ from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.encoding.format_gates import STICKY_VOLUMES_FORMAT
 from pyswarm.model.objects import Task
 from pyswarm.model.settings.budgets import MAX_UNAVAILABLE, max_unavailable
-from pyswarm.model.settings.local_volumes import VolumeUse, named_local_volumes, written_volumes
+from pyswarm.model.settings.local_volumes import named_local_volumes, written_volumes
 from pyswarm.model.specs import (
     Global,
     GlobalJob,
@@ -97,15 +97,11 @@ def _has_sticky_volume(spec: ServiceSpec) -> bool:
     return isinstance(spec.mode, Replicated) and bool(written_volumes(spec.task))
 
 
-def volume_uses(spec: ServiceSpec) -> tuple[tuple[str, VolumeUse], ...]:
-    """Return the local volumes whose data a service or job needs, each with its use. A template is
-    left out, since it names no volume in particular."""
+def needed_volumes(spec: ServiceSpec) -> tuple[str, ...]:
+    """Return the local volumes whose data a service or job needs. A template is left out, since it
+    names no volume in particular."""
     names = [name for name in dict.fromkeys(named_local_volumes(spec.task)) if "{{" not in name]
-    if not names or (STICKY in spec.labels and not policy_of(spec).is_sticky):
-        return ()
-    is_job, written = isinstance(spec.mode, ReplicatedJob | GlobalJob), written_volumes(spec.task)
-    use = VolumeUse.JOB_WRITES if is_job else VolumeUse.WRITES
-    return tuple((name, use if name in written else VolumeUse.READS) for name in names)
+    return tuple(names) if names and (STICKY not in spec.labels or is_sticky_by_label(spec)) else ()
 
 
 def is_sticky_by_label(spec: ServiceSpec) -> bool:

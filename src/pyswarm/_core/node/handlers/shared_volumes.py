@@ -1,102 +1,177 @@
 """Refuses services and jobs that share a local volume, but may not meet on one node."""
 
-from collections.abc import Callable, Iterable, Iterator
-from functools import cache
+from collections.abc import Iterable, Iterator
 
+from pyswarm._core.node.handlers.stack_record import undo_plan
 from pyswarm._core.orchestrator.fit import meets_constraints
 from pyswarm._core.orchestrator.task import is_job, is_pinned, nodes_of_volumes
 from pyswarm._core.store import Reader, Transaction
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.objects import Node, Service
-from pyswarm.model.settings.local_volumes import VolumeUse
-from pyswarm.model.settings.policies import STICKY, volume_uses
+from pyswarm.model.requests import CreateService, UpdateService
+from pyswarm.model.settings.local_volumes import written_volumes
+from pyswarm.model.settings.policies import STICKY, needed_volumes
 from pyswarm.model.specs import ServiceSpec
+from pyswarm.model.states import Availability, Role
 from pyswarm.scheduler.matching.constraint import Neighbours
 from pyswarm.scheduler.matching.neighbours import ConstrainedService, mentions, on_neighbours
 from pyswarm.scheduler.matching.values import OneOf
 
-type Eligible = Callable[[tuple[str, ...]], dict[str, Node]]
-"""Returns the nodes that meet some constraints regardless of their tasks, by id."""
 
-
-def check_shared_volumes(tx: Transaction, mark: int) -> Iterator[None]:
-    """Raise ``FailedPrecondition`` if such a service was written since ``mark``, and pause between
-    services. An update that keeps its volumes and constraints passes, so a grown swarm stays
-    manageable."""
-    eligible: Eligible = cache(
-        lambda texts: {node.id: node for node in tx.nodes() if meets_constraints(node, texts)}
-    )
-    checked: set[str] = set()
-    for change in tx.changes_since(mark):
-        new = tx.service(change.id) if change.kind == "service" else None
-        if new is None or (change.old and _what_counts(change.old.spec) == _what_counts(new.spec)):
-            continue
+def check_shared_volumes(tx: Transaction, mark: int, stack: str = "") -> Iterator[None]:
+    """Raise ``FailedPrecondition`` if the writes since ``mark`` let two such services miss each
+    other, and pause between pairs. A pair that could do so before passes, so that a grown swarm
+    stays manageable, and so does a return to what ``stack`` had before its last deployment."""
+    changes = [change for change in tx.changes_since(mark) if change.kind == "service"]
+    before: dict[str, Service | None] = {change.id: change.old for change in reversed(changes)}
+    changed = [
+        new
+        for id, old in reversed(before.items())
+        if (new := tx.service(id))
+        and not (old and _what_counts(old.spec) == _what_counts(new.spec))
+    ]
+    checked, sharing = set[str](), _Sharing(tx)
+    for new in changed:
         checked.add(new.id)
-        for volume, use in volume_uses(new.spec):
-            # Jobs that all write need not meet: each run of a recurring job is such a job.
-            uses = [one for one in VolumeUse if one is not use or use is VolumeUse.WRITES]
-            sharing = (tx.select("service", "local_volume", (volume, one)) for one in uses)
-            others = [other for some in sharing for other in some if other.id not in checked]
-            if others and _follows(tx, new.spec, volume, eligible):
-                yield
-                continue
-            for other in others:
-                if not _follows(tx, other.spec, volume, eligible) and not (
-                    _finds(tx, new, other, volume, eligible)
-                    or _finds(tx, other, new, volume, eligible)
-                ):
-                    raise _refusal(new, other, volume)
+        for volume in needed_volumes(new.spec):
+            for other in tx.select("service", "local_volume", volume):
+                if other.id in checked or sharing.is_on_same_node(new, other):
+                    continue
+                if sharing.may_miss(new, other, volume):
+                    was, other_was = before[new.id], before.get(other.id, other)
+                    if _are_restored(tx, stack, changed):
+                        return
+                    if not (was and other_was and sharing.was_apart(was, other_was, volume)):
+                        # Of two new services, the later one more likely depends on the other.
+                        pair = (new, other) if other_was else (other, new)
+                        raise sharing.refusal(pair, volume)
                 yield
 
 
 def _what_counts(spec: ServiceSpec) -> object:
-    return volume_uses(spec), spec.task.placement.constraints
+    volumes = [(name, _writes(spec, name)) for name in needed_volumes(spec)]
+    return volumes, spec.task.placement.constraints
 
 
-def _use(service: Service, volume: str) -> VolumeUse:
-    return dict(volume_uses(service.spec))[volume]
+def _writes(spec: ServiceSpec, volume: str) -> bool:
+    return volume in written_volumes(spec.task)
 
 
-def _refusal(new: Service, other: Service, volume: str) -> FailedPrecondition:
-    pair = sorted((new, other), key=lambda one: (not is_job(one), _use(one, volume)))
-    guest, owner = (f"{'job' if is_job(one) else 'service'} {one.spec.name}" for one in pair)
-    follow = f"give {guest} the constraint services=={pair[1].spec.name}, "
-    return FailedPrecondition(
-        f"{guest} shares the local volume {volume} with {owner}, "
-        "but may run on another node, where that volume is empty",
-        hint=f"{'' if is_job(pair[1]) else follow}constrain both to the node that has the data, "
-        f"or accept that with sticky=False (the label {STICKY}=false)",
+def _are_restored(view: Reader, stack: str, services: list[Service]) -> bool:
+    steps = plan.steps if stack and (plan := undo_plan(view, stack)) else ()
+    earlier = {
+        one.spec.name: one.spec for one in steps if isinstance(one, CreateService | UpdateService)
+    }
+    return all(
+        (spec := earlier.get(one.spec.name)) and _what_counts(spec) == _what_counts(one.spec)
+        for one in services
     )
 
 
-def _finds(view: Reader, guest: Service, owner: Service, volume: str, eligible: Eligible) -> bool:
-    """Return whether ``owner`` writes to the volume on every node that ``guest`` may get."""
-    nodes, own = (eligible(one.spec.task.placement.constraints).keys() for one in (guest, owner))
-    if len(nodes) <= 1 and nodes == own:
-        return True
-    if _use(owner, volume) < max(_use(guest, volume), VolumeUse.JOB_WRITES):
-        return False
-    if is_pinned(owner):
-        return nodes <= own
-    tasks = view.tasks_of_service(owner.id)
-    return len(nodes) == 1 and nodes <= {*nodes_of_volumes(owner, [volume], tasks)}
+class _Sharing:
+    """Judges pairs of services, and remembers what it has read about the nodes."""
 
+    def __init__(self, view: Reader) -> None:
+        self._view = view
+        self._eligible: dict[tuple[str, ...], dict[str, Node]] = {}
+        self._used: dict[tuple[str, str], set[str]] = {}
 
-def _follows(view: Reader, spec: ServiceSpec, volume: str, eligible: Eligible) -> bool:
-    """Return whether a service's constraints can be met only beside a user of the volume: neither
-    by a node alone, nor by the tasks of other services."""
-    texts, stack = spec.task.placement.constraints, spec.labels.get(NAMESPACE, "")
-    if not (wanted := on_neighbours(texts)):
-        return False
-    calls = ConstrainedService("", spec.name, stack, texts).calls
-    named = [
-        one.spec for one in _nameable(view, texts, stack) if any(mentions(texts, one.spec.name))
-    ]
-    others = [one.name for one in named if volume not in dict(volume_uses(one))]
-    seen = Neighbours([name for other in others for name in calls(other)], ())
-    nodes = eligible(texts).values()
-    return not any(all(one.matches(node, seen) for one in wanted) for node in nodes)
+    def is_on_same_node(self, one: Service, other: Service) -> bool:
+        """Return whether neither has a choice of nodes, as in a swarm of one node."""
+        return len(nodes := self._nodes(one)) <= 1 and nodes.keys() == self._nodes(other).keys()
+
+    def may_miss(self, one: Service, other: Service, volume: str) -> bool:
+        """Return whether one writes to the volume, and they may get different nodes."""
+        return (
+            (_writes(one.spec, volume) or _writes(other.spec, volume))
+            and not self.is_on_same_node(one, other)
+            and not (self._finds(one, other, volume) or self._finds(other, one, volume))
+        )
+
+    def was_apart(self, one: Service, other: Service, volume: str) -> bool:
+        """Return whether both needed the volume, and could miss each other or had no node."""
+        is_shared = all(volume in needed_volumes(each.spec) for each in (one, other))
+        return is_shared and (not self._nodes(one) or self.may_miss(one, other, volume))
+
+    def refusal(self, pair: tuple[Service, Service], volume: str) -> FailedPrecondition:
+        """Return the error for a pair. Its hint leaves the service with the data where it is."""
+        guest, owner = sorted(
+            pair,
+            key=lambda one: (
+                bool(self._data(one, volume)),
+                not is_job(one),
+                _writes(one.spec, volume),
+            ),
+        )
+        first, second = (
+            f"{'job' if is_job(one) else 'service'} {one.spec.name}" for one in (guest, owner)
+        )
+        nodes = [self._view.need("node", id) for id in sorted(self._data(owner, volume))]
+        ways = [f"node.hostname=={node.hostname}" for node in nodes[:1]]
+        if not is_job(owner) and owner.replicas != 0:
+            ways.insert(0, f"services=={owner.spec.name}")
+        remedies = [f"give {first} the constraint {' or '.join(ways)}"] if ways else []
+        remedies += [] if nodes else ["constrain both to one node"]
+        return FailedPrecondition(
+            f"{first} shares the local volume {volume} with {second}, "
+            "but may run on another node, where that volume is empty",
+            hint=f"{', '.join(remedies)}, "
+            f"or accept that with sticky=False (the label {STICKY}=false)",
+        )
+
+    def _nodes(self, service: Service) -> dict[str, Node]:
+        """Return the nodes that meet a service's constraints, by id. A drained worker may return,
+        but a drained manager is usually meant to run no tasks."""
+        if (texts := service.spec.task.placement.constraints) not in self._eligible:
+            self._eligible[texts] = {
+                node.id: node
+                for node in self._view.nodes()
+                if node.spec.availability is not Availability.DRAIN or node.role is not Role.MANAGER
+                if meets_constraints(node, texts)
+            }
+        return self._eligible[texts]
+
+    def _used_on(self, service: Service, volume: str) -> set[str]:
+        """Return the ids of the nodes on which a service's slots last used the volume."""
+        if (key := (service.id, volume)) not in self._used:
+            nodes = nodes_of_volumes(service, [volume], self._view.tasks_of_service(service.id))
+            self._used[key] = set(filter(self._view.node, nodes))
+        return self._used[key]
+
+    def _data(self, service: Service, volume: str) -> set[str]:
+        return self._used_on(service, volume) if _writes(service.spec, volume) else set()
+
+    def _finds(self, guest: Service, owner: Service, volume: str) -> bool:
+        """Return whether ``guest`` runs only where ``owner`` has the volume."""
+        nodes = self._nodes(guest).keys()
+        if self._follows(guest, volume):  # unless that takes it away from its own data
+            return not (data := self._data(guest, volume)) or bool(
+                data & self._used_on(owner, volume)
+            )
+        if not is_pinned(owner):
+            return len(nodes) == 1 and nodes <= self._data(owner, volume)
+        # A global job, such as a backup, may only be visiting the data of a service.
+        is_visit = is_job(owner) and not is_job(guest) and _writes(guest.spec, volume)
+        return _writes(owner.spec, volume) and not is_visit and nodes <= self._nodes(owner).keys()
+
+    def _follows(self, service: Service, volume: str) -> bool:
+        """Return whether a service's constraints can be met only beside a lasting user of the
+        volume: not by a node alone, by a job, or by the tasks of other services."""
+        spec = service.spec
+        texts, stack = spec.task.placement.constraints, spec.labels.get(NAMESPACE, "")
+        if not (wanted := on_neighbours(texts)):
+            return False
+        calls = ConstrainedService("", spec.name, stack, texts).calls
+        others = [
+            one.spec.name
+            for one in _nameable(self._view, texts, stack)
+            if one.id != service.id and any(mentions(texts, one.spec.name))
+            if is_job(one) or volume not in needed_volumes(one.spec)
+        ]
+        seen = Neighbours([name for other in others for name in calls(other)], ())
+        nodes = self._nodes(service).values()
+        return not any(all(one.matches(node, seen) for one in wanted) for node in nodes)
 
 
 def _nameable(view: Reader, texts: tuple[str, ...], stack: str) -> Iterable[Service]:

@@ -8,6 +8,7 @@ import pytest
 from pyswarm import Blocked, Drain, FailedPrecondition, service_spec
 from pyswarm._core.node.handlers import control, shared_volumes
 from pyswarm.model.encoding.format_gates import STICKY_VOLUMES_FORMAT
+from pyswarm.model.rules.limits import KEEP_OUTPUT
 from pyswarm.testing import LocalSwarm, placement
 from support.format_versions import found_swarms_in
 
@@ -153,7 +154,7 @@ def db_and_job(db, job):
 )
 def test_a_job_that_could_miss_the_node_of_a_databases_volume_is_refused(job, step):
     nodes = [placement.node("a"), placement.node("b")]
-    with pytest.raises(FailedPrecondition, match="backup shares the local volume rows with"):
+    with pytest.raises(FailedPrecondition, match=r"(backup|db) shares the local volume rows with"):
         placement.fleet(nodes, [placement.service("web"), *db_and_job({}, job)[::step]]).settled()
 
 
@@ -171,12 +172,14 @@ READER = {"mode": "replicated", "mounts": ["rows:/data:ro"]}
         ({}, READER | {"mode": "global"}),
         ({}, {"mode": "global-job"}),
         ({}, ON_B),
-        (ON_A, {}),
+        (ON_B, {}),
         (ON_A, ON_B),
         ({"constraints": ["node.labels.disk==later"]}, {}),
         ({"mode": "global"} | ON_A, {}),
         ({"mode": "global"} | ON_A, READER | {"mode": "global"}),
         ({"mode": "replicated-job"}, READER),
+        ({"mode": "replicated-job"}, {}),
+        ({"constraints": ["services==backup"]}, {}),
         ({"mode": "replicated-job"}, {"mounts": ["rows:/data:ro"]}),
     ],
 )
@@ -205,7 +208,6 @@ def test_services_that_share_a_volume_but_perhaps_no_node_are_refused(db, other,
         ({"mode": "global"}, {}, "ab"),
         ({"mode": "global"}, READER | ON_B, "ab"),
         ({"mode": "global-job"}, READER, "ab"),
-        ({"mode": "replicated-job"}, {}, "ab"),
         (READER, READER, "ab"),
         (own := {"mounts": ["{{.Service.Name}}:/data"]}, own, "ab"),
     ],
@@ -234,6 +236,117 @@ async def test_a_job_may_be_constrained_only_to_the_node_that_has_the_data(repli
         await cluster.services.create("restore", constraints=[f"node.id=={home.id}"], **job)
 
 
+@asynccontextmanager
+async def swarm_of(*workers):
+    """Yield a swarm whose manager runs no tasks, and its leader."""
+    fleet = placement.fleet(list(map(placement.node, workers)), [])
+    async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
+        yield swarm, await swarm.leader()
+
+
+ROWS = {"image": "app", "mounts": ["rows:/data"]}
+
+
+async def test_a_drained_manager_is_no_choice_but_a_drained_worker_is():
+    async with swarm_of("a") as (swarm, cluster):
+        for name in ("db", "web"):
+            await cluster.services.create(name, **ROWS)
+        await swarm.join("b")
+        await (await cluster.nodes.get("b")).drain()
+        with pytest.raises(FailedPrecondition, match="where that volume is empty"):
+            await cluster.services.create("third", **ROWS)
+
+
+@pytest.mark.parametrize("mode", ["replicated", "replicated-job"])
+async def test_a_new_database_must_go_to_the_data_of_a_service_that_follows_it(mode):
+    async with swarm_of("a", "b") as (swarm, cluster):
+        db = await cluster.services.create("db", **ROWS | ON_B)
+        await cluster.services.create("side", mode=mode, constraints=["services==db"], **ROWS)
+        await swarm.advance(30)
+        await db.update(constraints=[])
+        await db.remove()
+        with pytest.raises(FailedPrecondition, match=r"give service db the .*node\.hostname==b,"):
+            await cluster.services.create("db", **ROWS)
+        await cluster.services.create("db", **ROWS | ON_B)
+
+
+@pytest.mark.parametrize(
+    ("keywords", "replicas", "hint"),
+    [
+        ({}, 1, "services==db or node.hostname==b"),
+        ({}, 0, "node.hostname==b"),
+        ({"mode": "replicated-job"}, None, "node.hostname==b"),
+    ],
+)
+async def test_the_hint_names_only_constraints_that_lead_to_the_data(keywords, replicas, hint):
+    async with swarm_of("a", "b") as (swarm, cluster):
+        await (await cluster.nodes.get("a")).pause()
+        db = await cluster.services.create("db", **ROWS | keywords)
+        await swarm.advance(30)
+        if replicas is not None:
+            await db.scale(replicas)
+        with pytest.raises(FailedPrecondition, match=f"give service web the constraint {hint},"):
+            await cluster.services.create("web", **ROWS)
+        await cluster.services.create("web", **ROWS | ON_B)
+
+
+async def test_the_hint_for_a_new_stack_lets_the_dependent_service_follow(tmp_path):
+    db = {"image": "db", "volumes": ["rows:/data"]}
+    services = {"app": {**db, "depends_on": ["db"]}, "db": db}
+    (file := tmp_path / "stack.yml").write_text(
+        json.dumps({"services": services, "volumes": {"rows": None}})
+    )
+    async with swarm_of("a", "b") as (_, cluster):
+        with pytest.raises(FailedPrecondition, match="s_app the constraint services==s_db"):
+            await cluster.stacks.deploy("s", file)
+
+
+@pytest.mark.parametrize("step", [1, -1])
+@pytest.mark.parametrize("constraints", [[], ["node.hostname==typo"]])
+async def test_services_that_are_apart_can_be_joined_one_by_one(constraints, step):
+    async with swarm_of("a") as (swarm, cluster):
+        specs = db_and_job({"constraints": constraints}, READER | {"constraints": constraints})
+        services = [await cluster.services.create(spec=spec) for spec in specs]
+        await swarm.join("b")
+        for service in services[::step]:
+            await service.update(**ON_A)
+        with pytest.raises(FailedPrecondition, match="where that volume is empty"):
+            await services[1].update(constraints=[])
+
+
+async def test_a_stacks_rollback_restores_a_pruned_service_in_a_grown_swarm(tmp_path):
+    def deploy(*names):
+        services = {name: {"image": "db", "volumes": ["rows:/data"]} for name in names}
+        (file := tmp_path / "stack.yml").write_text(
+            json.dumps({"services": services, "volumes": {"rows": None}})
+        )
+        return cluster.stacks.deploy("shop", file, prune=True)
+
+    async with swarm_of("a") as (swarm, cluster):
+        await deploy("db", "web")
+        await swarm.join("b")
+        stack = await deploy("db")
+        with pytest.raises(FailedPrecondition, match="where that volume is empty"):
+            await deploy("db", "web", "other")
+        await stack.rollback()
+        assert len(await cluster.services.list()) == 2
+
+
+async def test_a_run_is_checked_against_services_but_not_against_other_runs():
+    async with swarm_of("a", "b") as (_, cluster):
+        run = {"mode": "replicated-job", "labels": {KEEP_OUTPUT: "true"}, **ROWS}
+        for name in ("first", "second", "db"):
+            await cluster.services.create(name, **ROWS if name == "db" else run)
+        with pytest.raises(FailedPrecondition, match="where that volume is empty"):
+            await cluster.run(["true"], **ROWS)
+
+
+def test_the_capacity_of_a_global_writer_is_known_although_it_has_a_reader():
+    nodes = [placement.node(name, cpus=4) for name in "ab"]
+    fleet = placement.fleet(nodes, db_and_job({"mode": "global", "reserve_cpu": 1}, READER))
+    assert fleet.settled().capacity("db") == 8
+
+
 async def test_the_node_of_a_reader_does_not_count_as_that_of_the_data():
     async with database(mounts=["rows:/data:ro"]) as (_, cluster, _, home):
         with pytest.raises(FailedPrecondition, match="service db shares the local volume rows"):
@@ -256,7 +369,7 @@ async def test_a_backup_runs_beside_its_database_and_cannot_drop_that_constraint
 async def test_a_stack_is_judged_by_its_final_specs_and_refused_as_a_whole(tmp_path):
     fleet = placement.fleet([placement.node("a", role="manager"), placement.node("b")], [])
     db = {"image": "db", "volumes": ["rows:/data"]}
-    backup = {**db, "deploy": {"mode": "replicated-job"}}
+    backup = {**db, "volumes": ["rows:/data:ro"], "deploy": {"mode": "replicated-job"}}
 
     def deploy(**services):
         file = tmp_path / "stack.yml"
