@@ -36,16 +36,16 @@ def check_shared_volumes(tx: Transaction, mark: int, stack: str = "") -> Iterato
         checked.add(new.id)
         for volume in needed_volumes(new.spec):
             for other in tx.select("service", "local_volume", volume):
-                if other.id in checked or sharing.is_on_same_node(new, other):
+                if other.id in checked:
                     continue
-                if sharing.may_miss(new, other, volume):
-                    was, other_was = before[new.id], before.get(other.id, other)
+                was, other_was = before[new.id], before.get(other.id, other)
+                if sharing.may_miss(new, other, volume) and not (
+                    was and other_was and sharing.was_apart(was, other_was, volume)
+                ):
                     if _are_restored(tx, stack, changed):
                         return
-                    if not (was and other_was and sharing.was_apart(was, other_was, volume)):
-                        # Of two new services, the later one more likely depends on the other.
-                        pair = (new, other) if other_was else (other, new)
-                        raise sharing.refusal(pair, volume)
+                    # Of two new services, the later one more likely depends on the other.
+                    raise sharing.refusal((new, other) if other_was else (other, new), volume)
                 yield
 
 
@@ -77,16 +77,12 @@ class _Sharing:
         self._eligible: dict[tuple[str, ...], dict[str, Node]] = {}
         self._used: dict[tuple[str, str], set[str]] = {}
 
-    def is_on_same_node(self, one: Service, other: Service) -> bool:
-        """Return whether neither has a choice of nodes, as in a swarm of one node."""
-        return len(nodes := self._nodes(one)) <= 1 and nodes.keys() == self._nodes(other).keys()
-
     def may_miss(self, one: Service, other: Service, volume: str) -> bool:
         """Return whether one writes to the volume, and they may get different nodes."""
-        return (
-            (_writes(one.spec, volume) or _writes(other.spec, volume))
-            and not self.is_on_same_node(one, other)
-            and not (self._finds(one, other, volume) or self._finds(other, one, volume))
+        if len(nodes := self._nodes(one)) <= 1 and nodes.keys() == self._nodes(other).keys():
+            return False
+        return (_writes(one.spec, volume) or _writes(other.spec, volume)) and not (
+            self._finds(one, other, volume) or self._finds(other, one, volume)
         )
 
     def was_apart(self, one: Service, other: Service, volume: str) -> bool:
