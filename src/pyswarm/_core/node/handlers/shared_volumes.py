@@ -10,6 +10,7 @@ from pyswarm.errors import FailedPrecondition
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.objects import Node, Service
 from pyswarm.model.requests import CreateService, UpdateService
+from pyswarm.model.settings.label_settings import SCHEDULE
 from pyswarm.model.settings.local_volumes import written_volumes
 from pyswarm.model.settings.policies import STICKY, needed_volumes
 from pyswarm.model.specs import ServiceSpec
@@ -103,18 +104,28 @@ class _Sharing:
         first, second = (
             f"{'job' if is_job(one) else 'service'} {one.spec.name}" for one in (guest, owner)
         )
-        nodes = [self._view.need("node", id) for id in sorted(self._data(owner, volume))]
-        ways = [f"node.hostname=={node.hostname}" for node in nodes[:1]]
-        if not is_job(owner) and owner.replicas != 0:
-            ways.insert(0, f"services=={owner.spec.name}")
-        remedies = [f"give {first} the constraint {' or '.join(ways)}"] if ways else []
-        remedies += [] if nodes else ["constrain both to one node"]
         return FailedPrecondition(
             f"{first} shares the local volume {volume} with {second}, "
             "but may run on another node, where that volume is empty",
-            hint=f"{', '.join(remedies)}, "
+            hint=f"{self._remedy(first, guest, owner, volume)}, "
             f"or accept that with sticky=False (the label {STICKY}=false)",
         )
+
+    def _remedy(self, name: str, guest: Service, owner: Service, volume: str) -> str:
+        own, data = self._data(guest, volume), self._data(owner, volume)
+        if own and not own & data:
+            return "give one of them another volume, since each has data on its own node"
+        hosts = [self._view.need("node", id).hostname for id in sorted(own & data or data)]
+        ways = [f"node.hostname=={host}" for host in hosts[:1]]
+        if ways and SCHEDULE in owner.spec.labels:
+            return f"give both the constraint {ways[0]}"
+        is_cycle = any(mentions(owner.spec.task.placement.constraints, guest.spec.name))
+        if not (is_job(owner) or is_cycle or owner.replicas == 0):
+            ways.insert(0, f"services=={owner.spec.name}")
+        if not ways:
+            return "constrain both to one node"
+        either = f"give {name} the constraint {' or '.join(ways)}"
+        return either if hosts else f"{either}, constrain both to one node"
 
     def _nodes(self, service: Service) -> dict[str, Node]:
         """Return the nodes that meet a service's constraints, by id. A drained worker may return,
@@ -145,8 +156,9 @@ class _Sharing:
             return not (data := self._data(guest, volume)) or bool(
                 data & self._used_on(owner, volume)
             )
-        if not is_pinned(owner):
-            return len(nodes) == 1 and nodes <= self._data(owner, volume)
+        if not is_pinned(owner):  # each run of a recurring job may write on another node
+            is_lasting = SCHEDULE not in owner.spec.labels
+            return is_lasting and len(nodes) == 1 and nodes <= self._data(owner, volume)
         # A global job, such as a backup, may only be visiting the data of a service.
         is_visit = is_job(owner) and not is_job(guest) and _writes(guest.spec, volume)
         return _writes(owner.spec, volume) and not is_visit and nodes <= self._nodes(owner).keys()

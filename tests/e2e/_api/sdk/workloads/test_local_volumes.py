@@ -265,7 +265,7 @@ async def test_a_new_database_must_go_to_the_data_of_a_service_that_follows_it(m
         await swarm.advance(30)
         await db.update(constraints=[])
         await db.remove()
-        with pytest.raises(FailedPrecondition, match=r"give service db the .*node\.hostname==b,"):
+        with pytest.raises(FailedPrecondition, match=r"db the constraint node\.hostname==b,"):
             await cluster.services.create("db", **ROWS)
         await cluster.services.create("db", **ROWS | ON_B)
 
@@ -288,6 +288,28 @@ async def test_the_hint_names_only_constraints_that_lead_to_the_data(keywords, r
         with pytest.raises(FailedPrecondition, match=f"give service web the constraint {hint},"):
             await cluster.services.create("web", **ROWS)
         await cluster.services.create("web", **ROWS | ON_B)
+
+
+async def test_a_recurring_writer_must_be_constrained_like_its_reader():
+    async with swarm_of("a", "b") as (swarm, cluster):
+        await (await cluster.nodes.get("a")).pause()
+        job = await cluster.services.create(
+            "job", mode="replicated-job", schedule="* * * * *", **ROWS
+        )
+        await swarm.advance(90)
+        with pytest.raises(FailedPrecondition, match=r"give both the constraint node\.hostname==b"):
+            await cluster.services.create("web", **ROWS | READER | ON_B)
+        await job.update(**ON_B)
+        await cluster.services.create("web", **ROWS | READER | ON_B)
+
+
+async def test_the_hint_joins_no_services_that_have_data_on_different_nodes():
+    async with swarm_of("a", "b") as (swarm, cluster):
+        await cluster.services.create("db", **ROWS | ON_A)
+        web = await cluster.services.create("web", sticky=False, **ROWS | ON_B)
+        await swarm.advance(30)
+        with pytest.raises(FailedPrecondition, match="give one of them another volume"):
+            await web.update(sticky=True)
 
 
 async def test_the_hint_for_a_new_stack_lets_the_dependent_service_follow(tmp_path):
