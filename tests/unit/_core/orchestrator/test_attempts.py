@@ -123,7 +123,7 @@ def test_a_slot_that_is_bound_to_its_node_tries_no_other_after_a_failed_start(la
     id = swarm.create(make_spec(mode=Replicated(1), labels=labels))
     (task,) = swarm.tasks(id)
     swarm.turn(lambda tx: record_status(tx, tx.task(task.id), NO_IMAGE, ""))
-    assert len(swarm.tasks(id)[-1].tally.tried_nodes) == tried
+    assert len(swarm.store.task(task.id).tally.tried_nodes) == tried
 
 
 def test_a_successor_that_waits_for_a_node_is_withdrawn_when_the_lost_task_reports_success():
