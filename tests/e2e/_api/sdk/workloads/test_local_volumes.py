@@ -207,7 +207,9 @@ def test_services_that_share_a_volume_but_perhaps_no_node_are_refused(db, other,
         ({"sticky": False}, {}, "ab"),
         ({"mode": "global"}, {}, "ab"),
         ({"mode": "global"}, READER | ON_B, "ab"),
+        ({"mode": "global"}, {"mode": "replicated"}, "ab"),
         ({"mode": "global-job"}, READER, "ab"),
+        ({"mode": "global-job"}, {}, "ab"),
         (READER, READER, "ab"),
         (own := {"mounts": ["{{.Service.Name}}:/data"]}, own, "ab"),
     ],
@@ -288,6 +290,45 @@ async def test_the_hint_names_only_constraints_that_lead_to_the_data(keywords, r
         with pytest.raises(FailedPrecondition, match=f"give service web the constraint {hint},"):
             await cluster.services.create("web", **ROWS)
         await cluster.services.create("web", **ROWS | ON_B)
+
+
+async def test_each_slot_returns_to_its_own_node_when_a_volume_is_restored():
+    async with swarm_of("a", "b", "c") as (swarm, cluster):
+        db = await cluster.services.create("db", replicas=3, **ROWS)
+        await swarm.advance(30)
+        homes = {task.slot: task.node_id for task in await db.running()}
+        await db.scale(0)
+        for volume in ("other", "rows"):
+            await swarm.advance(30)
+            await db.update(mounts=[f"{volume}:/data"])
+        assert db.value.former_volume_nodes == ()
+        await db.scale(3)
+        await swarm.advance(30)
+        assert {task.slot: task.node_id for task in await db.running()} == homes
+
+
+async def test_a_stack_cannot_add_a_service_that_misses_the_volume_of_an_updated_one(tmp_path):
+    def deploy(**services):
+        (file := tmp_path / "stack.yml").write_text(
+            json.dumps({"services": services, "volumes": {"rows": None}})
+        )
+        return cluster.stacks.deploy("shop", file)
+
+    async with swarm_of("a", "b") as (_, cluster):
+        db = {"image": "db", "volumes": ["rows:/data"]}
+        await deploy(db=db)
+        placed = {"placement": {"constraints": ["node.role==worker"]}}
+        with pytest.raises(FailedPrecondition, match="where that volume is empty"):
+            await deploy(db={**db, "deploy": placed}, web=db)
+
+
+async def test_two_new_jobs_are_told_to_share_a_node():
+    async with swarm_of("a", "b") as (_, cluster):
+        job = {"mode": "replicated-job", "replicas": 0, **ROWS}
+        await cluster.services.create("fetch", **job)
+        with pytest.raises(FailedPrecondition) as caught:
+            await cluster.services.create("build", **job)
+        assert caught.value.hint.startswith("constrain both to one node, or accept")
 
 
 async def test_a_recurring_writer_must_be_constrained_like_its_reader():
