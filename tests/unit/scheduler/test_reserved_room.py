@@ -257,6 +257,16 @@ def test_a_successor_gives_up_its_reservation_once_it_keeps_its_predecessors_roo
     assert swarm.tasks["web.1+"].reserved_on == ""
 
 
+def test_a_slot_cannot_begin_to_keep_room_that_a_higher_priority_has_reserved():
+    swarm = SchedulerHarness(a=1)
+    swarm.add("web", 1, on="a")
+    swarm.stop("web.1")
+    swarm.add("urgent", 1, priority=1)
+    assert swarm.where("urgent") == "(a)"
+    swarm.succeed("web.1", kept_room=room_of(swarm.tasks["web.1"]))
+    assert swarm.tasks["web.1+"].kept_room is None
+
+
 # Reservations
 
 

@@ -22,7 +22,14 @@ import attrs
 from pyswarm.model.objects import Endpoint, KeptRoom, Task
 from pyswarm.model.states import PublishMode, TaskState
 from pyswarm.scheduler.matching.node import NodeInfo, host_ports, queued_on, without
-from pyswarm.scheduler.matching.reservation import KEPT, RESERVED, Holder, Reservation, resources_of
+from pyswarm.scheduler.matching.reservation import (
+    KEPT,
+    RESERVED,
+    Holder,
+    Reservation,
+    is_stopping,
+    resources_of,
+)
 from pyswarm.scheduler.tracking.agenda import Agenda
 from pyswarm.scheduler.tracking.inheritance import less_inherited
 
@@ -122,6 +129,9 @@ class Reservations:
             if room is not None:
                 self.kept[task_id], self._successors[room.task_id] = room, task_id
                 self._touch_id(room.node_id, False)
+                info, holder = self._nodes.get(room.node_id), self._placed.get(room.task_id)
+                if info and holder and is_stopping(holder) and queued_on(info):
+                    self._agenda.renew_reservations()  # they may have counted on this room
         if node_id != self.reserved.get(task_id, ""):
             self.cancel(task_id)
             if node_id:
