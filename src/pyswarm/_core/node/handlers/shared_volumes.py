@@ -41,7 +41,7 @@ def check_shared_volumes(tx: Transaction, mark: int, stack: str = "") -> Iterato
                     continue
                 was, other_was = before[new.id], before.get(other.id, other)
                 if sharing.may_miss(new, other, volume) and not (
-                    was and other_was and sharing.was_apart(was, other_was, volume)
+                    was and other_was and sharing.is_no_worse(new, was, other_was, volume)
                 ):
                     if _are_restored(tx, stack, changed):
                         return
@@ -86,10 +86,11 @@ class _Sharing:
             self._finds(one, other, volume) or self._finds(other, one, volume)
         )
 
-    def was_apart(self, one: Service, other: Service, volume: str) -> bool:
-        """Return whether both needed the volume, and could miss each other or had no node."""
-        is_shared = all(volume in needed_volumes(each.spec) for each in (one, other))
-        return is_shared and (not self._nodes(one) or self.may_miss(one, other, volume))
+    def is_no_worse(self, new: Service, old: Service, other: Service, volume: str) -> bool:
+        """Return whether a pair could miss each other before, or ``new`` gets its first node."""
+        is_shared = all(volume in needed_volumes(each.spec) for each in (old, other))
+        gets_node = not self._nodes(old) and len(self._nodes(new)) <= 1
+        return is_shared and (gets_node or self.may_miss(old, other, volume))
 
     def refusal(self, pair: tuple[Service, Service], volume: str) -> FailedPrecondition:
         """Return the error for a pair. Its hint leaves the service with the data where it is."""
@@ -153,9 +154,8 @@ class _Sharing:
         """Return whether ``guest`` runs only where ``owner`` has the volume."""
         nodes = self._nodes(guest).keys()
         if self._follows(guest, volume):  # unless that takes it away from its own data
-            return not (data := self._data(guest, volume)) or bool(
-                data & self._used_on(owner, volume)
-            )
+            data = self._data(guest, volume)
+            return not data or not data.isdisjoint(self._used_on(owner, volume))
         if not is_pinned(owner):  # each run of a recurring job may write on another node
             is_lasting = SCHEDULE not in owner.spec.labels
             return is_lasting and len(nodes) == 1 and nodes <= self._data(owner, volume)

@@ -377,6 +377,14 @@ async def test_services_that_are_apart_can_be_joined_one_by_one(constraints, ste
             await services[1].update(constraints=[])
 
 
+async def test_services_without_a_node_cannot_be_set_free_to_miss_each_other():
+    async with swarm_of("a", "b") as (_, cluster):
+        typo = {"constraints": ["node.hostname==typo"]}
+        db, _ = [await cluster.services.create(name, **ROWS | typo) for name in ("db", "web")]
+        with pytest.raises(FailedPrecondition, match="where that volume is empty"):
+            await db.update(constraints=[])
+
+
 async def test_a_stacks_rollback_restores_a_pruned_service_in_a_grown_swarm(tmp_path):
     def deploy(*names):
         services = {name: {"image": "db", "volumes": ["rows:/data"]} for name in names}
