@@ -30,6 +30,7 @@ FINDINGS = {
 STATED_LIMITS = {"victim-returns", "victim-diverted"}
 CURRENT_REASONS = 64  # the manual says that the reasons in a longer queue may be old
 PREEMPTED = "preempted by "
+GANG_STOPPED = "the rest of its gang has no room"
 
 
 def show(task):
@@ -40,12 +41,14 @@ class Judge:
     def __init__(self, world):
         self.world, self.found, self.counts = world, {}, Counter()
         self.resized = set()  # the services whose tasks may differ in size
+        self.slot_nodes = {}  # of each service in a swarm
         self.changes = 0  # since the last rest, like the victims
         self.victims = []
         self._diverted = []  # the tasks that were placed on another node than they had reserved
         self.has_seen_hold = False  # whether a task waited for a reservation that must lapse
         self._have_run, self._placed, self._preempted = set(), [], []
         self._active_before, self._waiting_before = [], []
+        self._stopped_with_gang = []
 
     def report(self, kind, text):
         self.found.setdefault(kind, f"{text}. {FINDINGS[kind]}\n{self.picture()}")
@@ -69,23 +72,28 @@ class Judge:
             self._placed.append((new, len(self._preempted)))
             if old and old.reserved_on not in ("", new.node_id):
                 self._diverted.append(new)
-        if old and is_wanted(old) and not is_wanted(new) and new.err.startswith(PREEMPTED):
-            self._preempted.append(new)
+        if old and is_wanted(old) and not is_wanted(new):
+            if new.err.startswith(PREEMPTED):
+                self._preempted.append(new)
+            elif new.err == GANG_STOPPED:
+                self._stopped_with_gang.append(new)
 
     # After decisions
 
     def check_placements(self, *, is_in_order=True):
         """The events of a swarm's commit are not in the order of its decisions."""
         world, placed, self._placed = self.world, self._placed, []
+        stopped, self._stopped_with_gang = self._stopped_with_gang, []
         for task, preempted_before in placed:
             if not is_wanted(task):
+                self._note_home(task)
                 continue
             self.counts["placements"] += 1
             need, layout = world.need(task), world.layout()
             others = (other for other in layout[task.node_id] if other.id != task.id)
             # A task that one call places and preempts is written once, where it was placed.
             first = preempted_before if is_in_order else 0
-            later = [*self._preempted[first:], *(one for one, _ in placed)]
+            later = [*self._preempted[first:], *stopped, *(one for one, _ in placed)]
             layout[task.node_id] = [self._as_found_by(task, other, later) for other in others]
             if rule := world.refusal(task, task.node_id, layout):
                 self.report("rule", f"{show(task)} was placed against {rule}")
@@ -96,10 +104,18 @@ class Judge:
             elif not (task.queued_at or need.per_node or need.per_zone):
                 self._check_order(task)
 
-    def _as_found_by(self, task, other, preempted_later):
+    def _note_home(self, task):
+        """A sticky slot is bound by a task that one commit places and preempts, unless one call of
+        the scheduler did both. Only the service shows which of the two has happened."""
+        if (task.slot, task.node_id) in enumerate(self.slot_nodes.get(task.service_name, ()), 1):
+            if self.world.home(task) not in ("", task.node_id):
+                self.report("rule", f"{show(task)} was placed against sticky slot")
+            self.world.homes[task.service_name, task.slot] = task.node_id
+
+    def _as_found_by(self, task, other, stopped_later):
         """A required neighbour is spared only until the task has its node, so the same commit may
-        preempt it afterwards."""
-        if other in preempted_later and other.service_name == self.world.need(task).beside:
+        preempt it afterwards, or stop its gang."""
+        if other in stopped_later and other.service_name == self.world.need(task).beside:
             return attrs.evolve(other, desired_state=TaskState.RUNNING)
         return other
 

@@ -63,6 +63,8 @@ class Swarm(Player):
                     self.world.tasks.pop(event.id, None)
                 case "task", task:
                     self.judge.note(task)
+                case "service", service if service is not None:
+                    self.judge.slot_nodes[service.spec.name] = service.slot_nodes
                 case "node", None:
                     self.world.machines.pop(event.id, None)
                 case "node", node if node.hostname in self.hardware:

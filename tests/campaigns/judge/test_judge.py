@@ -333,3 +333,44 @@ def test_a_winner_may_be_preempted_by_the_neighbours_that_it_attracts():
     sizes = enumerate((4, 4, 4, 8), 2)
     machines = tuple(Machine(f"node-{number}", cpus, 8, 0, "a") for number, cpus in sizes)
     check("standalone", History(machines, steps))
+
+
+def test_an_explanation_gives_reservations_their_gpus_in_the_order_of_the_queue():
+    steps = (
+        ("create", "shares", Need(replicas=4, mode="replicated-job", gpus=0.5)),
+        ("create", "urgent", Need(replicas=4, mode="replicated-job", priority=2)),
+        ("create", "whole", Need(gpus=1)),
+        ("change_node", "node-4", {"state": "down"}),
+        ("change_node", "node-3", {"state": "pause"}),
+        ("end_jobs", 83, 4),
+        ("rest",),
+    )
+    machines = tuple(Machine(f"node-{number}", 8, 8, 2) for number in (2, 3, 4))
+    check("swarm", History(machines, steps, filter="load"))
+
+
+def test_a_required_neighbour_may_stop_with_its_gang_after_the_placement():
+    steps = (
+        ("create", "follower", Need(beside="gang")),
+        ("create", "gang", Need(replicas=2, is_gang=True, per_zone=1)),
+        ("change_node", "node-4", {"state": "down"}),
+    )
+    machines = Machine("node-4", 8, 8, 4, "c"), Machine("node-5", 4, 8, 2, "b")
+    check("swarm", History(machines, steps))
+
+
+def test_a_sticky_slot_may_be_bound_and_preempted_in_one_commit():
+    steps = (
+        ("create", "first", Need()),
+        ("create", "small", Need(replicas=4)),
+        ("create", "follower", Need(cpus=2, priority=2, beside="sticky")),
+        ("create", "large", Need(cpus=2, replicas=2)),
+        ("create", "sticky", Need(replicas=3, priority=-1, is_sticky=True)),
+        ("rest",),
+    )
+    machines = (
+        Machine("node-2", 4, 8, 4, "a"),
+        Machine("node-3", 4, 8, 2, "c"),
+        Machine("node-4", 4, 4, 0, "c"),
+    )
+    check("swarm", History(machines, steps, "least-fragmentation"))

@@ -21,6 +21,7 @@ import attrs
 
 from pyswarm.model.objects import Endpoint, KeptRoom, Task
 from pyswarm.model.states import PublishMode, TaskState
+from pyswarm.scheduler.matching.group import Turn
 from pyswarm.scheduler.matching.node import NodeInfo, host_ports, queued_on, without
 from pyswarm.scheduler.matching.reservation import (
     KEPT,
@@ -88,6 +89,7 @@ class Reservations:
     _touch: Callable[[NodeInfo, bool], None]
     _may_end: Callable[[Task, Task], bool]
     _moved: Callable[[Reservation, NodeInfo | None], None]
+    _turn_of: Callable[[Task], Turn]
     owners: dict[str, Task] = attrs.Factory(dict)
     """All tasks that keep room or have a reservation, by id."""
     kept: dict[str, KeptRoom] = attrs.Factory(dict)  # by the id of the owner
@@ -150,10 +152,11 @@ class Reservations:
         for task_id in self.kept:
             self.restore_kept(task_id)
         lifted, self.lifted = self.lifted, {}
-        for task_id in self.reserved if self._agenda.must_renew else lifted:
-            info = self._nodes.get(self.reserved[task_id])
-            if info is not None and RESERVED + task_id not in self.in_force:
-                self._put(lifted.get(task_id) or _rebuilt(self.owners[task_id], info))
+        ids = self.reserved if self._agenda.must_renew else lifted
+        missing = (self.owners[id] for id in ids if not self.is_in_force(id))
+        for task in sorted(missing, key=self._turn_of):  # the order decides who gets which device
+            if (info := self._nodes.get(self.reserved[task.id])) is not None:
+                self._put(lifted.get(task.id) or _rebuilt(task, info))
 
     # Kept room
 

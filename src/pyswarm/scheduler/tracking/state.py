@@ -113,7 +113,13 @@ class ClusterState:
         self.shapes: Shapes = Shapes(self.settings, self.by_id, self._reshape_changed)
         self.fit: Fit = Fit(self.plugins, self.failures, self.by_id, self.sick)
         self.reservations: Reservations = Reservations(
-            self.by_id, self.tasks, self.agenda, self._touch_reserved, self._may_end, self._relabel
+            self.by_id,
+            self.tasks,
+            self.agenda,
+            self._touch_reserved,
+            self._may_end,
+            self._relabel,
+            lambda task: self.waiting.turn_of(task),
         )
         self.cluster: ClusterView = ClusterView(self.by_id, self.settings.labels)
         self.cluster._owners = self.reservations.owners
