@@ -3,8 +3,6 @@
 A name that matches nothing is an error, because a mistyped name would let an assertion pass.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from pyswarm._base.spelling import closest_match

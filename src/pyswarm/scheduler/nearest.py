@@ -4,8 +4,6 @@ Each rule corrects one common mistake, such as another language's operator or ne
 rule is tried alone, and then combined with all earlier rules. The first valid result is suggested.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

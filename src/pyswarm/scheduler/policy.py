@@ -5,8 +5,6 @@ starts it. Only the current leader's strategy and filters are used, so all manag
 same policy. The plug-ins are called within a turn, so they must not wait or use randomness.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 

@@ -7,8 +7,6 @@ resource is a fraction, such as ``0.25``, and is not set for whole units. ``DOCK
 the units' names or their number; for a share, the unit's name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from pyswarm._core.agent.executor import TaskContext, TaskFile

@@ -4,8 +4,6 @@ The format is that of HAProxy's ``proxy-protocol.txt``: a signature, version and
 families, the length of what follows, then addresses and ports.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import ip_address

@@ -4,8 +4,6 @@ expiry.
 Certificate signers and renewers use these rules, both in the runtime and in the simulator.
 """
 
-from __future__ import annotations
-
 from pyswarm._core.node.machine import NodeMachine
 from pyswarm._core.node.members.rights import role_for as role_for
 from pyswarm._core.orchestrator.certificates import ROTATE

@@ -6,8 +6,6 @@ victim that now fits beside the waiting tasks keeps running. That does not apply
 gang, if a sibling was placed meanwhile, or if any rule reads the tasks on a node.
 """
 
-from __future__ import annotations
-
 from pyswarm.model.objects import Task
 from pyswarm.scheduler.base.steps import Steps
 from pyswarm.scheduler.matching.node import queued_on, without

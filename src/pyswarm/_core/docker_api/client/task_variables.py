@@ -6,8 +6,6 @@ replaces the tasks of a service whose environment changes. An existing service t
 variables only with an update that replaces its tasks anyway.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ Names and types are those of ``api/types`` (swarm, mount, container, network), b
 messages contain them. Fields of newer API versions are accepted at any version.
 """
 
-from __future__ import annotations
-
 from pyswarm._core.docker_api.bodies import (
     BOOL,
     BYTES,

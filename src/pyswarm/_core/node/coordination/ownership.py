@@ -4,8 +4,6 @@ Something that several objects use passes to their nearest common owner, or to n
 outlives each of them. :mod:`pyswarm._core.orchestrator.owners` removes what has lost its owner.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

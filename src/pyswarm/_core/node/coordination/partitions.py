@@ -10,8 +10,6 @@ other holder, and are left out of the balance, so that they do not push healthy 
 holder that declines all partitions, as one that is stopping does, takes no part in the balance.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from heapq import heapify, heappop, heappush

@@ -10,8 +10,6 @@ it takes the state above the quota. Finalizers and held objects belong to the ap
 grow without end, so they get a limited reserve instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from pyswarm._core.store import Change, Store, Transaction
