@@ -13,6 +13,7 @@ from pyswarm._core.docker_api.host_operations import InvalidDataPathPort, docker
 from pyswarm._core.docker_api.messages import Response
 from pyswarm._core.docker_api.rendering import document
 from pyswarm.errors import (
+    FailedPrecondition,
     FingerprintMismatch,
     HostRefusal,
     InvalidArgument,
@@ -89,6 +90,8 @@ def status_and_text(error: SwarmError, *, relayed: bool = False) -> tuple[int, s
             return status, docker_wording(error.message)
     status, name = _CODES[error.code]
     text = OUT_OF_SEQUENCE if isinstance(error, OutOfSequence) else error.message
+    if relayed and type(error) is FailedPrecondition and error.hint:
+        text = f"{text}; {error.hint}"  # Docker's users know no remedy for pyswarm's own refusals
     text = error.details.get("docker_message", text)
     if isinstance(error, Unavailable) and "managers" in error.details:
         status, name = 500, "Unknown"  # without a leader, as in SwarmKit

@@ -336,3 +336,13 @@ def test_a_share_of_a_generic_resource_is_a_label_that_survives_an_update() -> N
     stored = api.desk.store.by_name("service", "web").spec
     (share,) = stored.task.resources.reservations.generic
     assert (share.kind, share.thousandths, stored.labels) == ("gpu", 250, {})
+
+
+def test_a_refusal_that_docker_does_not_have_names_its_remedy(api: InMemoryApi) -> None:
+    api.desk.node("n1")
+    api.desk.node("n2")
+    container = {"Mounts": [{"Type": "volume", "Source": "rows", "Target": "/data"}]}
+    api.post("/services/create", body("db", container=container))
+    answer = api.request("POST", "/services/create", body("backup", container=container))
+    assert answer.status == 400
+    assert "; give service backup the constraint services==db" in json.loads(answer.body)["message"]
