@@ -102,6 +102,8 @@ def test_deprecated_networks_field_is_accepted_if_unchanged(api: InMemoryApi) ->
     api.post("/services/create", old)
     version = api.get("/services/web")["Version"]["Index"]
     api.post(f"/services/web/update?version={version}", old)
+    (network,) = api.get("/services/web")["Spec"]["TaskTemplate"]["Networks"]
+    assert network["Target"] == api.get("/networks/back")["Id"]
 
 
 def test_empty_spec_sections_are_preserved(api: InMemoryApi) -> None:
