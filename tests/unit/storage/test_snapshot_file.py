@@ -162,6 +162,15 @@ def test_an_own_snapshot_frees_its_space_when_the_disk_is_full(tmp_path):
     log.close()
 
 
+def test_an_own_snapshot_that_cannot_be_completed_leaves_no_partial_file(tmp_path):
+    log, answers = Log(tmp_path, files=(files := FailingFiles())), Answers()
+    taken = streamed(log)
+    files.code, files.at = errno.EIO, {"sync"}
+    log.storage.save_snapshot(taken, answers)
+    assert answers.wait(1)[0].__cause__.errno == errno.EIO and names(tmp_path) == []
+    log.close()
+
+
 def test_a_snapshot_is_written_again_if_its_key_was_replaced_meanwhile(tmp_path):
     log = Log(tmp_path)
     taken = streamed(log)

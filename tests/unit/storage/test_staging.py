@@ -48,6 +48,14 @@ def test_staged_directory_is_removed_on_failure(tmp_path: Path) -> None:
     assert names(tmp_path) == []
 
 
+def test_a_failed_rename_is_reported_with_its_own_cause(tmp_path: Path) -> None:
+    target = tmp_path / "it"
+    with pytest.raises(WriteFailed) as raised, staged_directory(target, "it") as path:
+        target.write_bytes(b"not ours")
+    assert raised.value.__cause__.filename == str(path)
+    assert names(tmp_path) == ["it"] and target.read_bytes() == b"not ours"
+
+
 def test_leftovers_of_a_killed_process_are_removed_by_the_next(tmp_path: Path) -> None:
     """The staging directory of a live process is left alone."""
     target = tmp_path / "it"

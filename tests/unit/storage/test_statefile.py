@@ -89,6 +89,16 @@ def test_the_journal_is_written_anew_when_it_grows(tmp_path, monkeypatch) -> Non
     assert len(opened(tmp_path).names()) == 10
 
 
+def test_the_journal_shrinks_after_its_large_values_are_deleted(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(module, "COMPACT_SLACK_BYTES", 1024)
+    state = opened(tmp_path)
+    for changes in ({"large": bytes(50_000)}, {"large": None}, {"small": b"x"}):
+        assert state.write([changes]) is None
+    state.close_blocking()
+    assert (tmp_path / "state").stat().st_size < 2000
+    assert opened(tmp_path).names() == ["small"]
+
+
 def test_thousands_of_changes_fit_in_one_group(tmp_path) -> None:
     state = opened(tmp_path)
     assert state.write([{f"tasks/{number:05}": bytes(1000)} for number in range(5000)]) is None

@@ -8,7 +8,7 @@ from pyswarm._core.orchestrator.job_state import JobState, read_run_status
 from pyswarm.model import EndCause, NodeState, RestartPolicy, TaskState, TaskStatus, replace
 from pyswarm.model.encoding.formats import FORMAT_LABEL
 from pyswarm.model.settings.label_settings import RETRY_EXIT_CODES
-from pyswarm.model.settings.policies import STICKY
+from pyswarm.model.settings.policies import GANG, STICKY
 from pyswarm.model.specs import Replicated
 from support.reconciler_harness import WHY, ReconcilerHarness, ReplicatedJob, make_spec
 
@@ -115,6 +115,20 @@ def test_an_index_is_suspected_after_half_of_its_late_losses():
         job.run(20)
         suspected.append(is_suspect(job.tasks(job.id)[-1]))
     assert suspected == [False] * 49 + [True] * 2
+
+
+@pytest.mark.parametrize(("labels", "running"), [({}, 1), ({GANG: "true"}, 2)])
+def test_suspected_indexes_of_one_job_share_a_node_only_in_a_gang(labels, running):
+    swarm = ReconcilerHarness(1)
+    id = swarm.create(make_spec("job", mode=ReplicatedJob(2, 2), labels=labels))
+    for _ in range(6):
+        swarm.run(20)
+        swarm.node("n1", state=NodeState.DOWN)
+        swarm.node("n1", state=NodeState.READY)
+    swarm.run(20)
+    live = [task for task in swarm.tasks(id) if task.desired_state <= TaskState.COMPLETE]
+    assert len(live) == 2 and all(map(is_suspect, live))
+    assert sum(task.status.state is TaskState.RUNNING for task in live) == running
 
 
 @pytest.mark.parametrize(("labels", "tried"), [({}, 1), ({STICKY: "true"}, 0)])
