@@ -92,6 +92,15 @@ def test_registrations_are_limited() -> None:
     assert harness.dispatcher.admits(node, "n", "n", harness.now), "refused ones do not prolong it"
 
 
+def test_a_quiet_time_does_not_raise_the_limit_on_registrations() -> None:
+    harness = DispatcherHarness("n")
+    node = harness.store.node("n")
+    assert harness.dispatcher.admits(node, "n", "n", harness.now)
+    harness.now += 100 * RATE_WINDOW_S
+    admitted = [harness.dispatcher.admits(node, "n", "n", harness.now) for _ in range(20)]
+    assert sum(admitted) == RATE_COUNT + 1
+
+
 def test_a_burst_of_registrations_does_not_lock_a_node_out_for_the_whole_window() -> None:
     harness = DispatcherHarness("n")
     node = harness.store.node("n")

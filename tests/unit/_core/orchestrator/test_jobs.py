@@ -176,6 +176,17 @@ def test_a_task_without_a_predecessor_is_not_held_at_ready(mode: object) -> None
     assert task.desired_state is TaskState.COMPLETE
 
 
+def test_a_task_that_a_new_run_interrupts_stays_in_the_history() -> None:
+    world = ReconcilerHarness(1)
+    world.programs["app:1"] = Program(ends_after=30.0)
+    service_id = job(world, ReplicatedJob(1, 1))
+    world.run(2)
+    world.change(service_id, force=True)
+    world.run(60)
+    states = {task.job_iteration: task.state for task in world.tasks(service_id)}
+    assert states == {0: TaskState.SHUTDOWN, 1: TaskState.COMPLETE}
+
+
 def test_global_job_on_a_lost_node_is_shut_down_and_made_again() -> None:
     world = ReconcilerHarness(2)
     world.programs["app:1"] = Program(ends_after=30.0)
