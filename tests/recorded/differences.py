@@ -21,7 +21,10 @@ EVERYWHERE: Mapping[str, str] = {
     "the default monitoring period": "30 s, as documented; Docker 20.10 takes 5 s",
     "engine version, plugins, runtimes": "this engine's own: log drivers json-file, local and none",
     "networks that a node has by itself": "`bridge` is always shown; in Docker flags decide",
-    "advice": "warnings about a placement that has no effect, and a hint about a missing image",
+    "advice": (
+        "warnings about a placement that has no effect or would block a drain, and a hint about a "
+        "missing image"
+    ),
     "on which node a task runs": "equal nodes tie, at random in Docker",
     "steps on the way to running": "the recording saw tasks on their way; here it takes an instant",
     "progress between the first line and the last": "depends on timing",

@@ -58,7 +58,8 @@ _MEANT = tuple(
 """Intended differences in all outputs: see :data:`recorded.differences.EVERYWHERE`."""
 
 _OWN_WARNING = re.compile(
-    r"service \S+ (spreading over \S+ has no effect|runs nowhere|max_replicas_per_node leaves no)"
+    r"service \S+ (spreading over \S+ has no effect|runs nowhere|max_replicas_per_node leaves no"
+    r"|a sticky task cannot start on another node)"
 )
 
 _DEFAULT_MONITORS = (5_000_000_000, 30_000_000_000)
