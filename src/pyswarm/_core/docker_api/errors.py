@@ -69,6 +69,9 @@ _STATUS_BY_CLASS: dict[type[SwarmError], int] = {
 }
 """The error classes whose status differs from the status for their code in ``_CODES``."""
 
+_DOCKERS_ENDINGS = ("is not down and can't be removed", "this would result in a loss of quorum")
+"""The endings of the refusals that have a hint, but must keep Docker's exact wording."""
+
 OUT_OF_SEQUENCE = "update out of sequence"
 MAY_BE_APPLIED = " (the change may have been applied)"
 TASKS_ONLY = (
@@ -90,7 +93,8 @@ def status_and_text(error: SwarmError, *, relayed: bool = False) -> tuple[int, s
             return status, docker_wording(error.message)
     status, name = _CODES[error.code]
     text = OUT_OF_SEQUENCE if isinstance(error, OutOfSequence) else error.message
-    if relayed and type(error) is FailedPrecondition and error.hint:
+    is_own = type(error) is FailedPrecondition and not text.endswith(_DOCKERS_ENDINGS)
+    if relayed and is_own and error.hint:
         text = f"{text}; {error.hint}"  # Docker's users know no remedy for pyswarm's own refusals
     text = error.details.get("docker_message", text)
     if isinstance(error, Unavailable) and "managers" in error.details:

@@ -13,6 +13,7 @@ from pyswarm._core.docker_api.messages import HttpRequest, Response, Route
 from pyswarm._core.docker_api.routes import Router, request_of
 from pyswarm.errors import (
     AlreadyExists,
+    FailedPrecondition,
     NotFound,
     NotLocked,
     OutOfSequence,
@@ -218,3 +219,15 @@ def test_errors_map_to_dockers_statuses_and_messages(
     error: SwarmError, relayed: bool, status: int, text: str
 ) -> None:
     assert diagnosis_of(error, relayed=relayed) == (status, text)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "node n1 is not down and can't be removed",
+        "can't remove member from the raft: this would result in a loss of quorum",
+    ],
+)
+def test_a_refusal_that_docker_has_too_gets_no_hint_from_any_leader(text: str) -> None:
+    answer = diagnosis_of(FailedPrecondition(text, hint="try again later"), relayed=True)
+    assert answer == (400, f"rpc error: code = FailedPrecondition desc = {text}")
