@@ -330,3 +330,9 @@ def test_engine_errors_map_to_pyswarm_errors(
 ) -> None:
     error = error_from_response(status, text)
     assert type(error) is kind and message in error.message and "rpc" not in error.message
+
+
+def test_the_words_of_a_hint_do_not_change_the_class_of_a_refusal() -> None:
+    text = "the database is not ready; its vault needs to be unlocked"
+    error = error_from_response(400, f"rpc error: code = FailedPrecondition desc = {text}")
+    assert (type(error), error.message) == (FailedPrecondition, text)

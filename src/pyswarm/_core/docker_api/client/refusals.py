@@ -52,7 +52,7 @@ def error_from_response(status: int, text: str) -> errors.SwarmError:
     relayed = _RELAYED.fullmatch(text.strip())
     name, description = relayed.groups() if relayed is not None else ("", text.strip())
     for fragment, error_class, hint in _BY_MESSAGE:
-        if fragment in description:
+        if fragment in description and name != "FailedPrecondition":  # its text can be a user's
             details = {LEADERLESS: True} if error_class is errors.Unavailable else {}
             return error_class(description, hint=hint, details=details)
     error_class = _BY_NAME.get(name) or _BY_STATUS.get(status) or errors.FailedPrecondition
