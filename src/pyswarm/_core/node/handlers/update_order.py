@@ -51,7 +51,7 @@ def _check(
     raise FailedPrecondition(
         f"{what} order start-first cannot work: port {number}/{protocol} is published on the host, "
         "and every node that can take a new task runs an old one",
-        hint='use the order "stop-first", or "auto", which selects it when necessary',
+        hint='use the order "stop-first"',
     )
 
 

@@ -58,6 +58,7 @@ def test_start_first_that_would_deadlock_is_rejected_with_a_hint(service: dict[s
     )
     assert caught.value.hint is not None
     assert "stop-first" in caught.value.hint
+    assert "auto" not in caught.value.hint, "the Engine API shows the hint, and rejects that order"
     assert harness.store.service(created.id) == before
 
 
