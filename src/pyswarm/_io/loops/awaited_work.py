@@ -15,6 +15,7 @@ sibling also abandons work, and a cancelled future no longer refers to its threa
 import asyncio
 from collections.abc import Callable
 from concurrent import futures
+from concurrent.futures import thread as executors
 from contextlib import suppress
 from enum import IntEnum
 from typing import Any
@@ -43,7 +44,7 @@ class AwaitedWork:
         self.followers: dict[asyncio.Task[Any], Follower] = {}
         self.delayed: dict[Follower, None] = {}
         """The tasks whose cancellation waits for the end of a shield."""
-        self.interrupted: dict[futures.Future[Any], None] = {}
+        self.interrupted: dict[futures.Future[Any], asyncio.Task[Any]] = {}
         """The threads whose tasks got the cancellation instead of their result."""
         self._task = task
         self._threads: dict[futures.Future[Any], None] = {}
@@ -115,7 +116,8 @@ class AwaitedWork:
         """
         if (root := self.followers.get(self._task)) is not None:
             root.close()
-        threads = {thread: asyncio.wrap_future(thread) for thread in self.interrupted}
+        lost = (one for one, task in self.interrupted.items() if not _was_handled(one, task))
+        threads = {thread: asyncio.wrap_future(thread) for thread in lost}
         if not (self.followers or self._threads or threads):
             return True
 
@@ -163,6 +165,15 @@ class AwaitedWork:
         new = [one for one in self._threads.copy() if not (one.done() or one in threads)]
         threads.update({one: asyncio.wrap_future(one) for one in new})
         return [*tasks, *threads.values()]
+
+
+def _was_handled(thread: futures.Future[Any], task: asyncio.Task[Any]) -> bool:
+    """Return whether ``result()`` has raised a thread's exception, without ending the task. The
+    traceback then no longer begins in the executor, which has caught the exception first."""
+    error = thread.exception() if thread.done() and not thread.cancelled() else None
+    if error is None or error.__traceback__ is None or error in _errors_of([task]):
+        return False
+    return error.__traceback__.tb_frame.f_globals is not vars(executors)
 
 
 def _errors_of(work: list[asyncio.Future[Any]]) -> list[BaseException]:
@@ -254,7 +265,7 @@ class Follower:
     def _leave_thread(self) -> None:
         thread, self.thread = self.thread, None
         if thread and self._work.is_cancelled and self.task.cancelling() > self._received:
-            self._work.interrupted[thread] = None
+            self._work.interrupted[thread] = self.task
         elif thread:  # the task has awaited it again, and got its result
             self._work.interrupted.pop(thread, None)
 

@@ -314,6 +314,11 @@ async def reads_it(job):
     job.result()
 
 
+async def reads_and_handles_it(job):
+    with suppress(Boom):
+        job.result()
+
+
 async def handles_it(job):
     with suppress(Boom):
         await asyncio.wrap_future(job)
@@ -324,6 +329,7 @@ async def handles_it(job):
     [
         *product([directly, in_gather], [leaves_it, awaits_it, reads_it], [1]),
         (directly, handles_it, 0),
+        *product([directly, in_gather], [reads_and_handles_it], [0]),
     ],
 )
 def test_a_thread_that_fails_while_its_function_ends_counts_once(nesting, ending, failures):
@@ -337,7 +343,7 @@ def test_a_thread_that_fails_while_its_function_ends_counts_once(nesting, ending
                 try:
                     await asyncio.wrap_future(job := pool.submit(work))
                 finally:
-                    if ending in (leaves_it, reads_it):
+                    if ending in (leaves_it, reads_it, reads_and_handles_it):
                         replicas.thread_may_end.set()
                     await ending(job)
 
