@@ -55,7 +55,9 @@ def is_custom(executor: object) -> bool:
 def may_give_up_start(task: Task) -> bool:
     """Return whether ``fail_stuck_starts`` applies to a task. Nothing tells a slow start from one
     that hangs, so it is given up only once, and only if another node could take the task."""
-    can_move = (task.slot or task.is_in_replicated_job) and not task.volume_node
+    can_move = (task.slot or task.is_in_replicated_job) and not (
+        task.volume_node or task.data_nodes
+    )
     has_hung = any(HUNG_MARK in failure.task_id for failure in task.failures)
     return bool(can_move) and not has_hung
 

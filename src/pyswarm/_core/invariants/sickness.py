@@ -45,7 +45,7 @@ def _check_placement(view: Reader, task: Task) -> Iterator[Violation]:
     if node is None or service is None or not task.slot or not sickness(node):
         return
     policy, placement = policy_of(service.spec), task.spec.placement
-    if task.volume_node or task.takes_over or policy.is_sticky:
+    if task.volume_node or task.data_nodes or task.takes_over or policy.is_sticky:
         return  # its node may have been decided before
     has_limits = placement.max_replicas or policy.max_replicas_per
     if has_limits or needs_of(task, {}) != Needs(placement.constraints):

@@ -20,6 +20,7 @@ from pyswarm._core.orchestrator.job_expiry import JobExpiry
 from pyswarm._core.orchestrator.jobs import Jobs
 from pyswarm._core.orchestrator.key_manager import KeyManager
 from pyswarm._core.orchestrator.loading import LoadsInSteps
+from pyswarm._core.orchestrator.local_volumes import LocalVolumes
 from pyswarm._core.orchestrator.moves import Moves
 from pyswarm._core.orchestrator.orphan import Orphans
 from pyswarm._core.orchestrator.owners import OwnedObjects
@@ -55,6 +56,7 @@ class Reconciler(Protocol):
 
 RECONCILERS: tuple[type[Reconciler], ...] = (
     FailedStarts,
+    LocalVolumes,
     Replicated,
     GlobalServices,
     Jobs,

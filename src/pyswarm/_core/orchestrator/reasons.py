@@ -95,6 +95,7 @@ CODES: dict[str, str] = {
     "evicted": "{0}",
     "requeued": "it replaces a task that was evicted",
     "gang-restored": "the gang gets its lost members back before its update continues",
+    "local-volumes": "a local volume has data on another node now",
     "sticky": "its slots have nodes to return to",
     "unfit": "its node ({0}) no longer fits it",
     # failures of the reconcilers

@@ -355,8 +355,8 @@ class ServiceOptions(TypedDict, total=False):
     gang: Annotated[bool | None, label(policies.GANG, policies.flag_label)]
     """Whether all tasks run or none does."""
     sticky: Annotated[bool | None, label(policies.STICKY, policies.flag_label)]
-    """Whether each slot waits for its node, as long as that node is in the swarm. By default, a
-    replicated service is sticky if it has a writable, named local volume."""
+    """Whether each slot waits for its node, as long as that node is in the swarm. By default,
+    tasks wait for the data of their named local volumes."""
     tolerations: Annotated[
         Sequence[str] | None, label(policies.TOLERATIONS, policies.tolerations_label)
     ]

@@ -140,8 +140,8 @@ def waits_for_gang(reason: str) -> bool:
 
 
 def waits_for_sticky_node(reason: str) -> bool:
-    """Return whether the scheduler's reason for a pending task names the node of its slot."""
-    return texts.STICKY_WAIT in reason
+    """Return whether the scheduler's reason for a pending task names the node of its data."""
+    return texts.STICKY_WAIT in reason or texts.DATA_WAIT in reason
 
 
 def has_lost_output(error: str) -> bool:

@@ -64,6 +64,7 @@ PREEMPTED_BY = "preempted by "
 
 MESSAGE_GANG = "the gang needs room for all its tasks at once"
 STICKY_WAIT = "the sticky slot waits for"
+DATA_WAIT = "the data of its local volumes is on"
 """Parts of the scheduler's reason for a pending task."""
 
 AUTOMATIC_ROLLBACK = "update rolled back"

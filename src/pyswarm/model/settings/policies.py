@@ -98,9 +98,8 @@ def _has_sticky_volume(spec: ServiceSpec) -> bool:
 
 
 def needed_volumes(spec: ServiceSpec) -> tuple[str, ...]:
-    """Return the local volumes whose data a service or job needs. A template is left out, since it
-    names no volume in particular."""
-    names = [name for name in dict.fromkeys(named_local_volumes(spec.task)) if "{{" not in name]
+    """Return the local volumes whose data a service or job needs."""
+    names = dict.fromkeys(named_local_volumes(spec.task))
     return tuple(names) if names and (STICKY not in spec.labels or is_sticky_by_label(spec)) else ()
 
 

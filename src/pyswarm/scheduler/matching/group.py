@@ -19,8 +19,8 @@ from pyswarm.scheduler.matching.shape import Level, Shape, levels_of
 from pyswarm.scheduler.matching.view import ClusterView
 
 GroupKey = tuple[str, int, str]
-"""Service id, spec version, and the nodes that the tasks avoid; the task's own id instead of those
-if it has no spec version."""
+"""Service id, spec version, and the nodes that the tasks avoid or need; the task's own id instead
+of those if it has no spec version."""
 
 Turn = tuple[int, float, str, GroupKey]
 """A position in the queue: the negated priority, the :func:`queue_time` and the service's name.
@@ -31,8 +31,9 @@ NO_CLUSTER = ClusterView({}, {})
 
 def group_key(task: Task) -> GroupKey:
     """Return the key of a task's group; a task without a spec version has a group of its own."""
-    if task.tally is not None and task.spec_version:
-        return (task.service_id, task.spec_version, " ".join(task.avoided_nodes))
+    if (task.tally is not None or task.data_nodes is not None) and task.spec_version:
+        with_data = () if task.data_nodes is None else ("in", *task.data_nodes)
+        return (task.service_id, task.spec_version, " ".join((*task.avoided_nodes, *with_data)))
     return (task.service_id, task.spec_version, "" if task.spec_version else task.id)
 
 

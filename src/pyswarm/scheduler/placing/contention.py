@@ -176,6 +176,7 @@ class Contention:
             f for f in self._plugins.filters if f is not rejected and not f.check(info, group)
         ]
         text = "; ".join(one.explain(1) for one in (rejected, *others))
+        text = text if task.data_nodes is None else state.data_note(task)
         if task.err != (text := text + self._reserving.budget_note(group)):
             self._rewrites.rewrite(task, decisions, err=text, status_at=state.now)
         self._agenda.discard_task(task.id)

@@ -262,9 +262,9 @@ def _may_park(state: ClusterState, task: Task) -> bool:
         task.replaces or task.queued_at or task.failures or task.id in state.waiting.group_by_task
     )
     has_node = task.node_id or task.reserved_on or task.kept_room or task.volume_node
-    if has_past or has_node or state.settings.policy(task.service_id).is_sticky:
+    if has_past or has_node or task.data_nodes is not None:
         return False
-    return task.id not in state.tasks
+    return not (state.settings.policy(task.service_id).is_sticky or task.id in state.tasks)
 
 
 def _order(task: Task) -> Order:

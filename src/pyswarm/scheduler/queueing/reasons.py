@@ -1,6 +1,6 @@
 """Writes why tasks are pending, and again whenever the filters' verdicts have changed."""
 
-from __future__ import annotations
+from collections import Counter
 
 from pyswarm.model.replace import replace
 from pyswarm.model.rules.stored_texts import MESSAGE_GANG, STICKY_WAIT
@@ -113,6 +113,8 @@ class Reasons:
         if self._agenda.is_postponed(group):
             return MESSAGE_BACKOFF
         own = state.without_own_room(group)
+        if group.task.data_nodes is not None:
+            return self._data_text(group, own)
         if (home := state.slot_node(group.task)) is not None:
             return self._sticky_text(group, own.get(home.index, home))
         totals = list(verdicts.counts)
@@ -146,6 +148,18 @@ class Reasons:
             explanation = "; ".join(filter(None, (MESSAGE_GANG, explanation)))
         explanation += self._reserving.budget_note(group)
         return f"no suitable node ({explanation})" if explanation else "no suitable node"
+
+    def _data_text(self, group: TaskGroup, own: dict[int, NodeInfo]) -> str:
+        """Return the reason of tasks that wait for a node with their data."""
+        state = self._state
+        group.counts = state.counts_of(group.service_id)
+        state.note_full_labels(group)
+        infos = filter(None, map(state.by_id.get, group.task.data_nodes or ()))
+        counts = Counter(state.fit.rejected_by(own.get(one.index, one), group) for one in infos)
+        why = sentence([(one, count) for one, count in counts.items() if one is not None])
+        why = "; ".join(filter(None, (MESSAGE_GANG * group.policy.is_gang, why)))
+        why += self._reserving.budget_note(group)
+        return f"no suitable node ({state.data_note(group.task, why)})"
 
     def _sticky_text(self, group: TaskGroup, home: NodeInfo) -> str:
         """Return the reason of a slot that waits for its node. The other nodes do not matter."""

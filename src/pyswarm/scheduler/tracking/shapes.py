@@ -53,6 +53,9 @@ class Shapes:
         if task.tally is not None and (avoided := task.avoided_nodes):
             added = (f"node.id!={id}" for id in avoided)
             needs = attrs.evolve(needs, constraints=(*needs.constraints, *added))
+        if task.data_nodes is not None:
+            with_data = f"node.id in ({', '.join(task.data_nodes) or 'none'})"
+            needs = attrs.evolve(needs, constraints=(*needs.constraints, with_data))
         if needs is NO_NEEDS and not self.on_neighbours:
             return self.plain
         if needs.constraints:

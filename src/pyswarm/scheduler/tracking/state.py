@@ -20,9 +20,18 @@ from pyswarm.errors import InvalidArgument
 from pyswarm.model.encoding.format_gates import KEPT_ROOM_FORMAT
 from pyswarm.model.objects import Network, Node, Service, Task
 from pyswarm.model.rules.sickness import sickness
-from pyswarm.model.settings.policies import NO_POLICY, STICKY, Policy, parse_policy, policy_of
+from pyswarm.model.rules.stored_texts import DATA_WAIT
+from pyswarm.model.settings.policies import (
+    NO_POLICY,
+    STICKY,
+    STICKY_HINT,
+    Policy,
+    parse_policy,
+    policy_of,
+)
 from pyswarm.model.specs import GlobalJob, Replicated, ReplicatedJob, ServiceSpec
 from pyswarm.model.states import TaskOrigin, TaskState
+from pyswarm.model.strings import abridged
 from pyswarm.scheduler.base.changelog import ChangeLog
 from pyswarm.scheduler.matching.filters import Filter, FilterFunction, as_filter
 from pyswarm.scheduler.matching.group import TaskGroup, is_job, queued_at
@@ -458,6 +467,12 @@ class ClusterState:
     def slot_node(self, task: Task) -> NodeInfo | None:
         """Return the only node that a task of a sticky slot may get; None if it may get others."""
         return self.by_id.get(self.settings.slot_node(task))
+
+    def data_note(self, task: Task, why: str = "") -> str:
+        """Say where the data is that a task waits for, and ``why`` it cannot go there."""
+        names = sorted(self.by_id[id].name for id in task.data_nodes or () if id in self.by_id)
+        where = abridged(names) or "different nodes"
+        return f"{DATA_WAIT} {where}{f': {why}' * bool(why)}; {STICKY_HINT}"
 
     def only_node(self, task: Task) -> str:
         """Return the id of the only node that matters for a pending task; "" if all do."""

@@ -25,8 +25,8 @@ TASK_FILTER = (
     "`services!=db`."
 )
 UNKNOWN_NODE = (
-    "A sticky slot or a global task is bound to a node that depends on timing. To allow a proof, "
-    "create that service with the fleet, before any change."
+    "A sticky slot, a user of a local volume or a global task is bound to a node that depends on "
+    "timing. To allow a proof, create that service with the fleet, before any change."
 )
 NO_RESTART = "The restart policy does not replace a task that is lost or stopped."
 BUDGET = "The disruption budget may be used up, or allows no task to stop."

@@ -4,8 +4,10 @@ from collections.abc import Iterable, Iterator
 
 from pyswarm._core.node.handlers.stack_record import undo_plan
 from pyswarm._core.orchestrator.fit import meets_constraints
-from pyswarm._core.orchestrator.task import is_job, is_pinned, nodes_of_volumes
+from pyswarm._core.orchestrator.task import is_job, is_pinned
+from pyswarm._core.orchestrator.volume_nodes import nodes_of_volumes
 from pyswarm._core.store import Reader, Transaction
+from pyswarm._core.store.volume_names import needed_names
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.objects import Node, Service
@@ -35,7 +37,7 @@ def check_shared_volumes(tx: Transaction, mark: int, stack: str = "") -> Iterato
     checked, sharing = set[str](), _Sharing(tx)
     for new in changed:
         checked.add(new.id)
-        for volume in needed_volumes(new.spec):
+        for volume in needed_names(new):
             for other in tx.select("service", "local_volume", volume):
                 if other.id in checked:
                     continue
@@ -51,12 +53,21 @@ def check_shared_volumes(tx: Transaction, mark: int, stack: str = "") -> Iterato
 
 
 def _what_counts(spec: ServiceSpec) -> object:
-    volumes = [(name, _writes(spec, name)) for name in needed_volumes(spec)]
+    volumes = [(name, name in written_volumes(spec.task)) for name in needed_volumes(spec)]
     return volumes, spec.task.placement.constraints
 
 
-def _writes(spec: ServiceSpec, volume: str) -> bool:
-    return volume in written_volumes(spec.task)
+def _source(service: Service, volume: str) -> str:
+    """Return the name or template by which a service mounts a volume."""
+    return volume if volume in needed_volumes(service.spec) else needed_names(service)[volume]
+
+
+def _writes(service: Service, volume: str) -> bool:
+    return _source(service, volume) in written_volumes(service.spec.task)
+
+
+def _is_per_slot(service: Service, volume: str) -> bool:
+    return ".Task.Slot" in _source(service, volume) and (service.replicas or 0) > 1
 
 
 def _are_restored(view: Reader, stack: str, services: list[Service]) -> bool:
@@ -82,13 +93,16 @@ class _Sharing:
         """Return whether one writes to the volume, and they may get different nodes."""
         if len(nodes := self._nodes(one)) <= 1 and nodes.keys() == self._nodes(other).keys():
             return False
-        return (_writes(one.spec, volume) or _writes(other.spec, volume)) and not (
+        is_templated = _source(one, volume) != volume or _source(other, volume) != volume
+        if is_templated and self._view.select("node", "volume", volume):
+            return False  # no constraint can pair slots, but their tasks go to existing data
+        return (_writes(one, volume) or _writes(other, volume)) and not (
             self._finds(one, other, volume) or self._finds(other, one, volume)
         )
 
     def is_no_worse(self, new: Service, old: Service, other: Service, volume: str) -> bool:
         """Return whether a pair could miss each other before, or ``new`` gets its first node."""
-        is_shared = all(volume in needed_volumes(each.spec) for each in (old, other))
+        is_shared = all(volume in needed_names(each) for each in (old, other))
         gets_node = not self._nodes(old) and len(self._nodes(new)) <= 1
         return is_shared and (gets_node or self.may_miss(old, other, volume))
 
@@ -99,7 +113,7 @@ class _Sharing:
             key=lambda one: (
                 bool(self._data(one, volume)),
                 not is_job(one),
-                _writes(one.spec, volume),
+                _writes(one, volume),
             ),
         )
         first, second = (
@@ -113,6 +127,8 @@ class _Sharing:
         )
 
     def _remedy(self, name: str, guest: Service, owner: Service, volume: str) -> str:
+        if _is_per_slot(owner, volume):
+            return f"create {name} after {owner.spec.name} has run"
         own, data = self._data(guest, volume), self._data(owner, volume)
         if own and not own & data:
             return "give one of them another volume, since each has data on its own node"
@@ -143,16 +159,19 @@ class _Sharing:
     def _used_on(self, service: Service, volume: str) -> set[str]:
         """Return the ids of the nodes on which a service's slots last used the volume."""
         if (key := (service.id, volume)) not in self._used:
-            nodes = nodes_of_volumes(service, [volume], self._view.tasks_of_service(service.id))
+            tasks = self._view.tasks_of_service(service.id)
+            nodes = nodes_of_volumes(self._view, service, [_source(service, volume)], tasks)
             self._used[key] = set(filter(self._view.node, nodes))
         return self._used[key]
 
     def _data(self, service: Service, volume: str) -> set[str]:
-        return self._used_on(service, volume) if _writes(service.spec, volume) else set()
+        return self._used_on(service, volume) if _writes(service, volume) else set()
 
     def _finds(self, guest: Service, owner: Service, volume: str) -> bool:
         """Return whether ``guest`` runs only where ``owner`` has the volume."""
         nodes = self._nodes(guest).keys()
+        if _is_per_slot(owner, volume):
+            return False
         if self._follows(guest, volume):  # unless that takes it away from its own data
             data = self._data(guest, volume)
             return not data or not data.isdisjoint(self._used_on(owner, volume))
@@ -160,8 +179,8 @@ class _Sharing:
             is_lasting = SCHEDULE not in owner.spec.labels
             return is_lasting and len(nodes) == 1 and nodes <= self._data(owner, volume)
         # A global job, such as a backup, may only be visiting the data of a service.
-        is_visit = is_job(owner) and not is_job(guest) and _writes(guest.spec, volume)
-        return _writes(owner.spec, volume) and not is_visit and nodes <= self._nodes(owner).keys()
+        is_visit = is_job(owner) and not is_job(guest) and _writes(guest, volume)
+        return _writes(owner, volume) and not is_visit and nodes <= self._nodes(owner).keys()
 
     def _follows(self, service: Service, volume: str) -> bool:
         """Return whether a service's constraints can be met only beside a lasting user of the
@@ -175,7 +194,7 @@ class _Sharing:
             one.spec.name
             for one in _nameable(self._view, texts, stack)
             if one.id != service.id and any(mentions(texts, one.spec.name))
-            if is_job(one) or volume not in needed_volumes(one.spec)
+            if is_job(one) or volume not in needed_names(one)
         ]
         seen = Neighbours([name for other in others for name in calls(other)], ())
         nodes = self._nodes(service).values()

@@ -104,21 +104,6 @@ async def test_a_slot_finds_a_former_volume_although_scaling_has_removed_its_tas
         assert await running_on(db) == [a.id] * 2
 
 
-@pytest.mark.parametrize(("seconds", "remembered"), [(600, 8), (10, 9)])
-async def test_a_service_forgets_old_volumes_that_no_rollback_can_restore(seconds, remembered):
-    fleet = placement.fleet([placement.node("a", role="manager")], [])
-    async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
-        cluster = await swarm.leader()
-        web = await cluster.services.create("web", image="web", mounts=["files-0:/files"])
-        await swarm.advance(3600)
-        for release in range(1, 12):
-            await web.update(mounts=[f"files-{release}:/files"], update_monitor=300)
-            await swarm.advance(seconds)
-        await web.refresh()
-        names = [name for name, _ in web.value.former_volume_nodes]
-        assert names == [f"files-{n}" for n in (*range(10, 2, -1), 0)][:remembered]
-
-
 async def test_a_database_can_be_rolled_back_to_a_volume_that_a_job_has_inspected():
     fleet = placement.fleet([placement.node("a", role="manager"), placement.node("b")], [])
     async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
@@ -267,9 +252,11 @@ async def test_a_new_database_must_go_to_the_data_of_a_service_that_follows_it(m
         await swarm.advance(30)
         await db.update(constraints=[])
         await db.remove()
-        with pytest.raises(FailedPrecondition, match=r"db the constraint node\.hostname==b,"):
-            await cluster.services.create("db", **ROWS)
-        await cluster.services.create("db", **ROWS | ON_B)
+        with pytest.raises(FailedPrecondition, match="where that volume is empty"):
+            await cluster.services.create("db", **ROWS | ON_A)
+        db = await cluster.services.create("db", **ROWS)
+        await swarm.advance(30)
+        assert await running_on(db) == [(await cluster.nodes.get("b")).id]
 
 
 @pytest.mark.parametrize(
@@ -301,7 +288,6 @@ async def test_each_slot_returns_to_its_own_node_when_a_volume_is_restored():
         for volume in ("other", "rows"):
             await swarm.advance(30)
             await db.update(mounts=[f"{volume}:/data"])
-        assert db.value.former_volume_nodes == ()
         await db.scale(3)
         await swarm.advance(30)
         assert {task.slot: task.node_id for task in await db.running()} == homes
@@ -542,9 +528,7 @@ async def test_the_plan_the_service_and_the_log_name_a_volume_that_stays_behind(
 
 @pytest.mark.parametrize("is_drained", [False, True])
 @pytest.mark.parametrize("mode", ["replicated", "replicated-job"])
-async def test_a_slot_remembers_its_volume_after_scaling_to_zero_and_between_runs(
-    mode, is_drained, caplog
-):
+async def test_a_slot_remembers_its_volume_after_scaling_to_zero_and_between_runs(mode, is_drained):
     fleet = placement.fleet([placement.node("a", role="manager"), placement.node("b")], [])
     async with LocalSwarm.from_fleet(fleet, virtual_time=True, seed=1) as swarm:
         cluster = await swarm.leader()
@@ -562,7 +546,7 @@ async def test_a_slot_remembers_its_volume_after_scaling_to_zero_and_between_run
         if is_drained and mode == "replicated":
             assert "the sticky slot waits for" in str(await db.explain())
         elif is_drained:
-            assert "volume rows stays on" in caplog.text
+            assert "the data of its local volumes is on" in str(await db.explain())
         else:
             assert {task.node_id for task in await db.tasks()} == {home}
 
