@@ -11,8 +11,6 @@ The check cannot notice a name whose meaning has changed. For that, ``.ci/versio
 of these features with the lowest and the newest versions.
 """
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import gc

@@ -6,8 +6,6 @@ list of events is in docs/reference/metrics.md. An :class:`Observer` gets the sa
 count or time them; the default one keeps plain numbers that ``cluster.status()`` shows.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections import Counter

@@ -1,7 +1,5 @@
 """A clock for trio that, unlike trio's own, keeps running under freezegun."""
 
-from __future__ import annotations
-
 import sys
 
 import trio

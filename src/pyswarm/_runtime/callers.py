@@ -4,8 +4,6 @@ A server sets :data:`client` in the task that serves a connection. Every request
 connection inherits it, however many layers lie in between.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from functools import lru_cache
 

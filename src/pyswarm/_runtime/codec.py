@@ -4,8 +4,6 @@ The content has the same encoding as over TLS. It is wrapped with the sender's i
 which the TLS transport takes from the connection instead.
 """
 
-from __future__ import annotations
-
 import msgpack
 
 from pyswarm._runtime import log_broker, relay, usage  # noqa: F401  (they register their messages)

@@ -6,8 +6,6 @@ The hint may be out of date or missing: it only decides how much is applied befo
 known.
 """
 
-from __future__ import annotations
-
 import msgpack
 import trio
 

@@ -4,8 +4,6 @@ A change may go to thousands of watchers, and switching to each one's task would
 sending it.
 """
 
-from __future__ import annotations
-
 from pyswarm._core.node.coordination.listeners import Interest, Listeners
 from pyswarm._io.loops import TrioLoop
 from pyswarm._io.loops.waiter import Waiter

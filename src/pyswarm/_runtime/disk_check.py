@@ -1,7 +1,5 @@
 """Watches the disks of a node's state directory, its tasks and its container engine."""
 
-from __future__ import annotations
-
 import trio
 
 from pyswarm._io.clock import virtual_clock

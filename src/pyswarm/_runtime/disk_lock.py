@@ -5,8 +5,6 @@ While the disk is full, wrapping is retried. A node that stops makes a last atte
 may stop the node as soon as it has shown a new unlock key, and that key must then unlock the disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 

@@ -11,8 +11,6 @@ The swarm may share its program's loop, and a busy loop delays heartbeats. So th
 how late it wakes and reports it (``on_lag``).
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

@@ -6,8 +6,6 @@ The other nodes have no reason to trust that root, and must join again. An ordin
 this, because the cause may be a wrong clock.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from pyswarm._base.machine import Reason

@@ -4,8 +4,6 @@ The executor reports whether a node is in FIPS mode (``NodeDescription.fips``). 
 joining node whether the swarm requires it (``SWMTKN-2-1-…``), before it contacts a manager.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from pyswarm.ca import JoinToken

@@ -5,8 +5,6 @@ is replaced, or temporary files are cleaned up. Each part of the node that chang
 method that checks those changes. It must be cheap while nothing has changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import trio

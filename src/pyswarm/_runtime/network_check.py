@@ -5,8 +5,6 @@ the host has lost, a network that hides real hosts, and the broken or slow links
 intact.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from ipaddress import ip_interface, ip_network

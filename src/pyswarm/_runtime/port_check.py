@@ -5,8 +5,6 @@ mesh's clients, it gets a TCP probe, whose failure has the diagnosis. Other task
 because a program need not expect connections that no client has made.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import suppress

@@ -5,8 +5,6 @@ relative target lies under ``/run/secrets`` for a secret and under ``/`` for a c
 one is used as it is, and ``..`` cannot leave the root.
 """
 
-from __future__ import annotations
-
 from pyswarm._core.agent.events import FileSource
 from pyswarm.errors import TaskRejected
 from pyswarm.model.objects import Task

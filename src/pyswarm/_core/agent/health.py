@@ -11,8 +11,6 @@ start period, 5 s start interval. ``test`` is ``("CMD", argv…)``, ``("CMD-SHEL
 ``("NONE",)``, or empty to use the image's.
 """
 
-from __future__ import annotations
-
 import re
 from enum import StrEnum
 from typing import Protocol, runtime_checkable

@@ -7,8 +7,6 @@ no timer. While a connection is waiting to be reopened, requests on it fail with
 the warning gives the reason for the previous failure.
 """
 
-from __future__ import annotations
-
 from pyswarm._base.backoff import backoff
 from pyswarm._core.agent.events import SessionMissing
 

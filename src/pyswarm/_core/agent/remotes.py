@@ -4,8 +4,6 @@ Success raises a manager's weight and failure lowers it, by exponential smoothin
 half. No weight reaches zero, so a manager that comes back is found again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 
 from pyswarm._base.env import Rng

@@ -8,8 +8,6 @@ The digest of a deleted payload cannot be renewed, but a deployment needs it to 
 file from before a rotation. The clone then inherits the keys of the digests, which open nothing.
 """
 
-from __future__ import annotations
-
 from itertools import filterfalse
 from operator import is_
 from typing import Any

@@ -1,7 +1,5 @@
 """Stores a restored state as a new backup, from which replicas without state can start."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import attrs

@@ -1,7 +1,5 @@
 """Runs the recurring duties of a writer, so that the failure of one never stops another."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from pyswarm._base.backoff import backoff

@@ -1,7 +1,5 @@
 """Finds and deletes the objects that no state within ``keep`` needs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum, auto
 

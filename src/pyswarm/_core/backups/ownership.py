@@ -6,8 +6,6 @@ its own, because that verdict must then have come from another location. That do
 verdict that :func:`is_final`, since a swarm also finds its own records where its backup used to be.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import Enum, auto
 

@@ -1,7 +1,5 @@
 """Uploads a snapshot part by part, so that a failure costs one part and leaves nothing behind."""
 
-from __future__ import annotations
-
 from pyswarm._base.env import Entropy
 from pyswarm._core.backups import layout
 from pyswarm._core.backups.layout import Part, Record, StateKey, StoredSnapshot

@@ -6,8 +6,6 @@ grows with the nodes on that network alone. The network ``ingress`` is left out:
 published ports are forwarded by :mod:`pyswarm._core.dispatch.traffic`.
 """
 
-from __future__ import annotations
-
 import hmac
 import re
 from contextlib import suppress

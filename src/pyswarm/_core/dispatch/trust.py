@@ -1,7 +1,5 @@
 """The roots and deny lists that the leader sends to every node."""
 
-from __future__ import annotations
-
 from pyswarm._core.store import Reader
 from pyswarm.model.encoding.formats import within
 from pyswarm.model.encoding.trust_changes import as_changes, lists_digest

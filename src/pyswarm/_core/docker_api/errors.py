@@ -7,8 +7,6 @@ the managers (*relayed*), they get the prefix ``rpc error: code = X desc = ``, b
 the Engine API look for it.
 """
 
-from __future__ import annotations
-
 from pyswarm._core.docker_api.host_operations import InvalidDataPathPort, docker_wording
 from pyswarm._core.docker_api.messages import Response
 from pyswarm._core.docker_api.rendering import document

@@ -4,8 +4,6 @@ Python's parser does the work. If it fails, a second reader goes through the tex
 would report: the character that does not fit, and what was expected there.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from itertools import accumulate

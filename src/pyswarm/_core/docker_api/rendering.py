@@ -4,8 +4,6 @@ Objects are immutable, so their JSON never changes. :class:`RenderCache` caches 
 object, so that a list of thousands is a single join.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime, timedelta

@@ -3,8 +3,6 @@
 As in Docker, an update replaces the whole spec: a missing or zero value becomes the default.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

@@ -6,8 +6,6 @@ lose committed entries (Ongaro's Raft dissertation, 3.8). So both are compared w
 contents when they are sent. See :mod:`pyswarm._core.invariants.state`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Checks that new work avoids sick nodes, and that only a node's own failures make it sick."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

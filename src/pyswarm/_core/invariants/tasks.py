@@ -3,8 +3,6 @@
 No checker calls the code under test, so the rules are implemented a second time here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from math import inf
 from typing import Any

@@ -4,8 +4,6 @@ An unreachable task enters a cooldown, during which it gets connections only if 
 in a cooldown too. The cooldown of an unreachable node applies to all of its tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from pyswarm._base.env import Rng

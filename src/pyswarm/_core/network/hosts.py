@@ -4,8 +4,6 @@ A change re-renders only the names that it affects, so one more replica costs ab
 large network as on a small network.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from pyswarm._core.network.answers import TASKS, DnsClient, answer

@@ -8,8 +8,6 @@ Each round takes a fixed number of nodes in turn, so its cost does not grow with
 one unreachable node, to notice a repair early, and those whose last result awaits confirmation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 
 CONFIRM_ROUNDS = 3  # consecutive rounds that must contradict a status before it changes

@@ -1,7 +1,5 @@
 """A node's view of the services with published ports and of their tasks, as the leader sent it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from pyswarm.model.session import Backend, Frontend, Traffic

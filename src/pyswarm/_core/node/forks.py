@@ -6,8 +6,6 @@
 - A removed manager may delete its log only if the swarm's history is known to contain it.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from pyswarm._core.node.base.history import Position, Relation, compare, contains, has_branched_off

@@ -10,8 +10,6 @@ A replica whose disk is refused or cannot be written reports no log. It is never
 not count towards a quorum.
 """
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import attrs

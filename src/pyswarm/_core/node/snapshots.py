@@ -12,8 +12,6 @@ A snapshot from the leader is decoded in the same way, one slice in each step. M
 answers its peers, and keeps its former store.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from math import inf
 

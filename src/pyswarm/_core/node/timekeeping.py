@@ -12,8 +12,6 @@ majority of them agrees on. There are two cases:
   durations in progress keep their length.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from math import inf

@@ -5,8 +5,6 @@ turn takes. One rule depends on it: an update must count a failed task before th
 restarted, and before the reaper may delete it.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from pyswarm._base.env import Rng

@@ -9,8 +9,6 @@ In a recovery, the replica that gets the call asks the chosen survivor to begin.
 records that as a refusal, so a crash at any later point loses nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from math import inf

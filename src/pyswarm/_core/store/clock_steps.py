@@ -7,8 +7,6 @@ later than the recent times. The order of all times is kept, and no object gets 
 The exceptions are the starts of time limits and of cooldowns, which move at any age.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from typing import Any

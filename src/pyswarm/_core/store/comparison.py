@@ -5,8 +5,6 @@ as ``1`` for ``1.0`` or labels in another order, while a follower decodes only t
 changed. The digest therefore hashes a canonical form.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

@@ -10,8 +10,6 @@ time of that version (``stamp``) and the number of objects of each kind. Every o
 ``[kind, task specs, objects]``. Services come before the tasks that refer to them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import compress, filterfalse
 from operator import is_not

@@ -8,8 +8,6 @@ snapshot. A decoded task shares the spec object of its service, and a service ke
 when an update did not change it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

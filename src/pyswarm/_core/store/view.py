@@ -7,8 +7,6 @@ A view also notes the *topics* that its reader has looked at. A caller that wait
 result then needs to be woken only by the changes of those topics.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Literal, Self
 

@@ -7,8 +7,6 @@ node finds where its processes really listen. A program that ignores both and li
 port is found as well, as long as it is the only such program on its host.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

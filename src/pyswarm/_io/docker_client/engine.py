@@ -7,8 +7,6 @@ Engines differ in how they report an empty value: ``null``, an empty list, or no
 :func:`items` and :func:`fields` read all three alike.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterable, AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager

@@ -12,8 +12,6 @@ ends while it is being opened. So lines from that stream are used only if the co
 running after they arrive. The rest of the log is read without ``follow``.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress

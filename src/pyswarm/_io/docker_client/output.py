@@ -5,8 +5,6 @@ length. With a terminal, the bytes come as they are. A line that is longer than 
 (16 KiB) comes in several frames, each of which begins with a time of its own.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from datetime import UTC, datetime

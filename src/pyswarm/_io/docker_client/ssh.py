@@ -5,8 +5,6 @@ socket on that host. Keys, known hosts, jump hosts and shared connections (``Con
 what the user's ssh configuration says; nothing is asked at the terminal.
 """
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from urllib.parse import SplitResult, unquote

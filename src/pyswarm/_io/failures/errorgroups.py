@@ -4,8 +4,6 @@ A nursery wraps even a single exception in a group. A caller of ``async with Clu
 opened no nursery and expects the plain exception, which it can tell apart by its class.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator

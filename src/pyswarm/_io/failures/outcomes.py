@@ -7,8 +7,6 @@ report each write with :func:`note_write`, and an error that follows a write get
 ``"unknown"``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -5,8 +5,6 @@ application's frames. Any other exception may be a bug in pyswarm, and keeps the
 it. In Python's development mode (``-X dev``), nothing is removed.
 """
 
-from __future__ import annotations
-
 import sys
 from types import TracebackType
 

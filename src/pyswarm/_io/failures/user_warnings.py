@@ -1,7 +1,5 @@
 """Issues Python warnings at the application's own line."""
 
-from __future__ import annotations
-
 import inspect
 import warnings
 from types import FrameType

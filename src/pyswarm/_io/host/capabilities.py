@@ -4,8 +4,6 @@ A task of a node that runs as root starts with the node's capabilities. ``capabi
 some or all of them; ``capability_add`` restores dropped ones.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

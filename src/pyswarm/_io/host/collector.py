@@ -12,8 +12,6 @@ The collector belongs to the whole process, so an application that shares its pr
 has to opt in (``tune_gc=True``). By default, a node only makes young collections rarer.
 """
 
-from __future__ import annotations
-
 import gc
 import threading
 from collections.abc import Callable

@@ -9,8 +9,6 @@ replaced by ``/dev/null`` rather than closed: objects that the child inherited s
 number, and must not close or write to an unrelated file that is given that number later.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

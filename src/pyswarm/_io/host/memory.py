@@ -1,7 +1,5 @@
 """Gives this process's free memory back to the operating system."""
 
-from __future__ import annotations
-
 import sys
 
 

@@ -1,7 +1,5 @@
 """Sends a request to the Linux kernel over netlink(7), and reads its replies."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

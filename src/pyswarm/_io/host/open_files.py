@@ -8,8 +8,6 @@ original limit, and so does the host program once no node needs the raised limit
 Whatever callers can open in any number must leave a reserve for the node's own work.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

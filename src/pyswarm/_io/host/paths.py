@@ -5,8 +5,6 @@ symbolic link such as ``current``. So every path is resolved once, when the user
 the result is kept. Directories get the mode that is asked for, whatever the umask.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -1,7 +1,5 @@
 """Refuses the features that do not work on Windows, before they import or change anything."""
 
-from __future__ import annotations
-
 import sys
 
 from pyswarm.errors import Unimplemented

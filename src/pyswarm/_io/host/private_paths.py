@@ -9,8 +9,6 @@ release hides such names, so nothing has to be listed, and no name is taken from
 ``tests/tidy/test_state_directory.py`` fails for a path that the source builds with another name.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

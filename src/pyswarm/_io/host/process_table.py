@@ -5,8 +5,6 @@ On Linux this reads ``/proc``, which lists a process's children. On other system
 which finds them among all processes of the host, as :func:`kill_rest` does everywhere.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

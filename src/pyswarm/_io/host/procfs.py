@@ -1,7 +1,5 @@
 """The process table of Linux, from ``/proc``. A task's processes are all below its supervisor."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

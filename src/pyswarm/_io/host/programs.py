@@ -3,8 +3,6 @@
 It also reads the source code of the modules that are run as separate programs.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

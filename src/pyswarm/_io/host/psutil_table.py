@@ -4,8 +4,6 @@ Each function behaves like the one of the same name in :mod:`~pyswarm._io.host.p
 process that ends meanwhile, or that is another user's, is left out.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Iterable
 from contextlib import suppress

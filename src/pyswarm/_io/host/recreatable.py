@@ -1,7 +1,5 @@
 """A base class that remembers its constructor's arguments, so another process can recreate it."""
 
-from __future__ import annotations
-
 from typing import Any, Self
 
 

@@ -1,7 +1,5 @@
 """Turns the name of a task's stop signal into a number."""
 
-from __future__ import annotations
-
 import re
 import signal
 import sys

@@ -4,8 +4,6 @@ The kernel filters by state, and by address or port. Reading ``/proc/net/tcp`` t
 times as long, because it walks the table of all connections and formats every socket.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterator

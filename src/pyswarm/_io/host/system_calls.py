@@ -1,7 +1,5 @@
 """Linux system calls that ``os`` lacks in builds of Python for old hosts, such as conda's."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 

@@ -10,8 +10,6 @@ A directory that tasks need while their node is stopped (live restore) has share
 tasks' supervisors hold too. It is removed only when none of them is left.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -7,8 +7,6 @@ leaves signals alone. trio has no options for that, so four of its private names
 a client can run there: a node needs real threads for its disk and its routing mesh.
 """
 
-from __future__ import annotations
-
 import logging
 import select
 import sys

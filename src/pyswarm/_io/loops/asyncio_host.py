@@ -1,7 +1,5 @@
 """Runs a trio function in an asyncio program, as a guest of asyncio's loop in the same thread."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar

@@ -4,8 +4,6 @@ Unlike trio, asyncio delivers each cancellation once, and a second one interrupt
 application can also cancel our tasks, as ``asyncio.run`` does when it shuts down.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterator

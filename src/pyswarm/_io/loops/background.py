@@ -1,7 +1,5 @@
 """The trio loops that run nodes on behalf of an application's own loop, or of blocking code."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar

@@ -6,8 +6,6 @@ its cancel scope costs as much as a short call itself, so a task waits briefly f
 it has finished one. Each call still runs in its caller's context and can be cancelled on its own.
 """
 
-from __future__ import annotations
-
 import contextvars
 from collections.abc import Awaitable, Callable
 from math import inf

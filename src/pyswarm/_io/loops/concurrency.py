@@ -5,8 +5,6 @@ sent together wake a client's process only once. But waiting for a batch takes a
 event loop, which a single caller should not pay for.
 """
 
-from __future__ import annotations
-
 RECENT_S = 0.005  # two callers within this time count as concurrent. A request takes less.
 
 BURST_GAP_S = 0.00015  # two messages within this time are a burst. A commit takes longer.

@@ -5,8 +5,6 @@ Two handles take part in a call. The target's ``_start`` runs the coroutine, and
 an answer from a driver uses :meth:`TrioLoop.await_answer`, which starts no task.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

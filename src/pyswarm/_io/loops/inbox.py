@@ -4,8 +4,6 @@ Waking another thread costs more than most calls do. Each loop therefore has a q
 first entry wakes it: calls in flight at the same time share their wake-ups in both directions.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """Cancels the body of an application's ``async with`` block from outside, under trio or asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 

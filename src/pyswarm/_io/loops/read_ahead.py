@@ -4,8 +4,6 @@ A reader that asks for each batch wakes the loop, which then wakes the reader. W
 reads ahead, only the second wake-up is left, and none if the batch has arrived already.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

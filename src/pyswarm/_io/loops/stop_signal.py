@@ -1,7 +1,5 @@
 """A stop flag for application code that cannot be cancelled, such as a function in a thread."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from math import inf
 

@@ -5,8 +5,6 @@ a process with a parent-death signal dies when the *thread* that started it ends
 executor must leave no thread behind. A dedicated thread runs its calls one at a time, in order.
 """
 
-from __future__ import annotations
-
 import queue
 import threading
 import time

@@ -1,8 +1,6 @@
 """Lightweight primitives with which a task waits for one answer (:class:`Waiter`) or for work
 (:class:`Wakeup`)."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from math import inf

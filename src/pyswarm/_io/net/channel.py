@@ -7,8 +7,6 @@ task awaits ``drain``. TLS is Python's ``SSLObject`` between two memory buffers,
 decides on certificates, versions and ciphers.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Callable

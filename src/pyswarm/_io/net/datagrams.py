@@ -1,7 +1,5 @@
 """Settings of UDP sockets."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 

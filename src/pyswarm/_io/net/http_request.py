@@ -1,7 +1,5 @@
 """Sends one HTTP request to a URL on a new connection, directly or through a proxy."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import AsyncIterator, Mapping

@@ -1,7 +1,5 @@
 """Gives users' PEM files to OpenSSL, which reads no UTF-16. Both functions raise ``OSError``."""
 
-from __future__ import annotations
-
 import ssl
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The rules are those of dockerd. :mod:`urllib.request` reads the same variables, 
 networks in ``NO_PROXY``, and sends requests for loopback addresses to the proxy too.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections.abc import Mapping
 from contextlib import suppress

@@ -15,8 +15,6 @@ Replicas use this in :mod:`pyswarm._runtime.tls.forming`, and clients in
 :mod:`pyswarm._api.control.authentication`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import ssl

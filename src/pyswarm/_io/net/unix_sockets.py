@@ -5,8 +5,6 @@ of them. A longer path is replaced by a short one just for the call of ``bind`` 
 everything else uses the real path, and a cleaner of temporary files cannot break a running node.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -1,7 +1,5 @@
 """Reads the certificates that Docker keeps for a registry, in ``certs.d/HOST[:PORT]``."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from pathlib import Path

@@ -7,8 +7,6 @@ never for another change. If the resolver has no answer, a warning says so, and 
 pinned to the same tag keeps its digest. Otherwise the tag stays, and each worker resolves it.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Protocol, runtime_checkable
 

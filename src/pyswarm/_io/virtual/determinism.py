@@ -8,8 +8,6 @@ asynchronous libraries trigger. A primitive of the wrong event loop is recognize
 that it raises.
 """
 
-from __future__ import annotations
-
 import linecache
 import sys
 import threading

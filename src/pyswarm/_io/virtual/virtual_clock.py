@@ -12,8 +12,6 @@ trio offers no public way to replace the clock of a running loop or to fix its o
 this module does both through :mod:`..internals`.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 import signal

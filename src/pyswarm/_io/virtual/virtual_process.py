@@ -8,8 +8,6 @@ A paused process gets no turn in either loop, and its timers do not expire. Each
 process is cancelled at every ``await``, whatever it does to shield itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator

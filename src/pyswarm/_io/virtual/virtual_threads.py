@@ -10,8 +10,6 @@ A thread that waits for anything else would stop the clock for good. The loop wa
 thread, and fails the test with the place where it waits.
 """
 
-from __future__ import annotations
-
 import logging
 import signal
 import sys

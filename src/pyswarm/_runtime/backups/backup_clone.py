@@ -1,7 +1,5 @@
 """Provides the keys and the input for a clone; see :mod:`pyswarm._core.backups.cloning`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from pyswarm._base.env import system_entropy

@@ -1,7 +1,5 @@
 """Lets a node without state become the owner of its backup location."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import trio

@@ -4,8 +4,6 @@ The first part describes the state. One part follows for each chunk of the snaps
 for each log entry. The client stores these without decoding them, so its version does not matter.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgpack

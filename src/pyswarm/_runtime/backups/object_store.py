@@ -1,7 +1,5 @@
 """Carries out the requests of :mod:`pyswarm._core.backups` on a directory or on object storage."""
 
-from __future__ import annotations
-
 import errno
 import heapq
 import os

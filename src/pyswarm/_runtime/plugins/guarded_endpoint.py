@@ -4,8 +4,6 @@ Messages may be lost anyway, so an exception from ``send`` counts as one lost me
 background task of ``serving`` raises, the block is entered again.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -9,8 +9,6 @@ An allocation can take effect after its network's release, if it has timed out o
 died. The release is then repeated when that call ends, and when :data:`SETTLE_S` have passed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from functools import partial

@@ -5,8 +5,6 @@ an hour early, so a difference of up to an hour is harmless. TLS would only repo
 handshake; a joining node therefore compares the clocks first, and can report their difference.
 """
 
-from __future__ import annotations
-
 from cryptography import x509
 
 from pyswarm.ca.certificate import load_bundle, to_seconds

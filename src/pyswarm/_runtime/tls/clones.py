@@ -5,8 +5,6 @@ leader first probes the old connection. After a restart or a move, nothing answe
 something does, the newcomer is a clone: it is refused, and the node that has the session keeps it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import trio

@@ -7,8 +7,6 @@ old key. The manager answers only if the node is still in the swarm and has no s
 request gains nothing, because the certificate is for a key that only the node has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 

@@ -15,8 +15,6 @@ A length over the limit is refused as soon as the header arrives, before any mem
 The memory of one connection is limited to one incomplete message per lane.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 

@@ -6,8 +6,6 @@ compares it with the digest in the token. It sends the token only to a *manager*
 since a worker that received a manager token could use it to join as a manager.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing

@@ -4,8 +4,6 @@ Users pass a :class:`TlsNetwork` to :class:`pyswarm.Cluster`. Each of its nodes 
 :class:`NodeNetwork`, which holds the node's certificate and endpoint.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ enough for that, because it may have been obtained with a secret that has been r
 leader therefore first calls the replica, with the exchange in which both sides prove the secret.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

@@ -4,8 +4,6 @@
 a rotation would give every node a certificate that no peer accepts.
 """
 
-from __future__ import annotations
-
 import ssl
 from contextlib import suppress
 

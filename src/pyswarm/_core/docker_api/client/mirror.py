@@ -6,8 +6,6 @@ pyswarm swarm. The JSON is kept beside each object: a change is merged into it, 
 fields that are not known here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ function here, which takes the fields as keyword arguments, so that the code for
 like Go's struct.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum
 from typing import Any, Generic, TypeVar, cast

@@ -1,7 +1,5 @@
 """Conversion of services: their spec, their endpoint, and the state of their update."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from typing import Any
 

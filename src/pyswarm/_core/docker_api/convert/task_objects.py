@@ -5,8 +5,6 @@ not report of a task is derived from its service: the version of the spec from w
 its endpoint, and when it may start.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Mapping
 from typing import Any

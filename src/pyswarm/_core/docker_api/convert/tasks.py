@@ -4,8 +4,6 @@ Docker distinguishes an empty part of a request (``"Placement": {}``) from a mis
 ``TaskSpec.given`` has the names of the parts that were present but empty.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Builds a node's join request, and detects that a node was removed."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 from pyswarm._base.ids import ID_LENGTH, base36

@@ -1,7 +1,5 @@
 """Two ways in which a manager's log stops growing: its disk fails, or nothing is committed."""
 
-from __future__ import annotations
-
 from pyswarm._core.node.base.outbox import Outbox
 from pyswarm.raft import Replica
 

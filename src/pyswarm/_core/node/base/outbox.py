@@ -1,7 +1,5 @@
 """The outbox, which collects the effects of a node's parts in order."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from pyswarm._base.machine import Effect

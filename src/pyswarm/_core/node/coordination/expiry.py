@@ -12,8 +12,6 @@ the leader commits *checkpoints* while such objects exist.
 A fixed deadline needs none of this, because it is compared with cluster time.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

@@ -6,8 +6,6 @@ the verdict, which the leader then announces. A manager with another digest stop
 leader. Without a majority nobody stops, and the managers report a problem.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 

@@ -9,8 +9,6 @@ peer has reported a supported release. It can therefore only be elected, and mig
 that reads the result. It stops if it meets an older manager before that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice

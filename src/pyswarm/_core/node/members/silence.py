@@ -9,8 +9,6 @@ works, so a manager that was merely busy keeps its connection.
 Connections to workers are not watched, because a worker notices the silence at its next heartbeat.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from math import inf
 

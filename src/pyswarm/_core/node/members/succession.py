@@ -1,7 +1,5 @@
 """Hands the leadership to another manager if the leader lacks a plug-in that the swarm records."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from pyswarm._core.node.base.config import NodeConfig

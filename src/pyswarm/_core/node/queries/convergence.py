@@ -8,8 +8,6 @@ service that cannot start. In every other case the service is still making progr
 follows from its state (:mod:`pyswarm._core.orchestrator.job_state`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from pyswarm._base.steps import SERVICE_COST, Steps, compute, finish

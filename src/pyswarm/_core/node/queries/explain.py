@@ -4,8 +4,6 @@ Each query gets a new scheduler, built from the store alone. So any manager can 
 managers with the same strategy and filters give the same answer at the same version.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Mapping, Sequence
 from itertools import filterfalse

@@ -6,8 +6,6 @@ fails or completes. The clock jumps over the delays of restarts and rolling upda
 jump to other deadlines, such as the day after which the tasks of a lost node are orphaned.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from operator import attrgetter

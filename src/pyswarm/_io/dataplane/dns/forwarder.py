@@ -6,8 +6,6 @@ second, or answers with an error, the next server is asked as well, and the firs
 is used.
 """
 
-from __future__ import annotations
-
 import secrets
 import socket
 from collections.abc import Awaitable, Callable

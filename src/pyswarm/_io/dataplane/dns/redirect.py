@@ -5,8 +5,6 @@ it is. The node passes other names on to the original servers from within the na
 engine's own server, which knows the containers on its networks, listens only there.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

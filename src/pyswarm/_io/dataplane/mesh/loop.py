@@ -4,8 +4,6 @@ Forwarding does not need trio's tasks, and avoids their cost: here an event cost
 which reads and writes at once. Only :meth:`PollLoop.post` may be called from other threads.
 """
 
-from __future__ import annotations
-
 import heapq
 import logging
 import os

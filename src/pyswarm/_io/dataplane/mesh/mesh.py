@@ -12,8 +12,6 @@ A *standalone* node was given no network, so it has no peers. It opens published
 node does, but it has no tunnels, overlay networks or loopback proxies.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import socket

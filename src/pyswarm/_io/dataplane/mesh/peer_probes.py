@@ -4,8 +4,6 @@ A probe is a request for a task that does not exist, which the peer rejects. It 
 that clients use, and keeps that open, so that only the first probe costs a handshake.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 
 import trio

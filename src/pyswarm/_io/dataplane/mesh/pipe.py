@@ -1,7 +1,5 @@
 """Moves data from socket to socket inside the kernel, by ``splice(2)`` through a pipe (Linux)."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

@@ -6,8 +6,6 @@ and tries again; the other nodes serve meanwhile. A task whose target port equal
 waits to see where the task listens, and then opens the port or leaves it to the task.
 """
 
-from __future__ import annotations
-
 import socket
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Sockets of the routing mesh: published ports, and connections to tasks of this host."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

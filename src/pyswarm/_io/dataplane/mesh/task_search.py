@@ -1,7 +1,5 @@
 """Finds a task for a new TCP or UDP client, by trying the tasks in turn until one accepts."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Generic, TypeVar
 

@@ -3,8 +3,6 @@
 A client waits a few seconds for a task that accepts its connection.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Sequence

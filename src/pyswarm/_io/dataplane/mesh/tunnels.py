@@ -6,8 +6,6 @@ or whose root was replaced, gets no new streams. Its clients may finish, so that
 interrupts nobody: a node that has a new certificate opens new tunnels for further clients.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Collection
 from functools import partial

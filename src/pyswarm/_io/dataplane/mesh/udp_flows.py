@@ -6,8 +6,6 @@ displaces the least recently used one of the port that has the most flows. The q
 another port therefore keep theirs.
 """
 
-from __future__ import annotations
-
 import socket
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Hashable

@@ -6,8 +6,6 @@ datagram then starts another flow. Datagrams for tasks of other nodes go through
 frame.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Hashable, Sequence
 from contextlib import suppress

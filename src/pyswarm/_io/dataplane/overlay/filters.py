@@ -5,8 +5,6 @@ same with one service and with thousands, and a change touches one chain. The ke
 script as one transaction.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import struct

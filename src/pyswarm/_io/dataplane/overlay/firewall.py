@@ -7,8 +7,6 @@ not name the node's link, counts as blocking until a task's connection has passe
 All methods must run in the host's network namespace.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

@@ -12,8 +12,6 @@ Connections to a task's own address are bridged and not tracked. If its node is 
 are aborted in the namespace of each peer.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

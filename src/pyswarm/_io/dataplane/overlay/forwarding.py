@@ -8,8 +8,6 @@ last node to stop restores the setting and deletes the table.
 All functions act on the calling thread's network namespace.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from pathlib import Path

@@ -8,8 +8,6 @@ The link disappears with the node. Its firewall rules remain after a ``kill -9``
 link's name, so the next node recognizes and removes them.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterable

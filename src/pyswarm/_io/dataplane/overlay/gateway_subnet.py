@@ -1,8 +1,6 @@
 """Chooses the subnet between a host and its tasks. The subnet must be unused, because it would hide
 any real network that it overlaps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Network
 

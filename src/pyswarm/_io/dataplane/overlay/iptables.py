@@ -9,8 +9,6 @@ All functions act on the calling thread's network namespace. A *listing* is the 
 :func:`listing`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

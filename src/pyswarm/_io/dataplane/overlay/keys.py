@@ -4,8 +4,6 @@ Each node makes a pair when it starts, and the leader sends the public key to th
 private key never leaves the process.
 """
 
-from __future__ import annotations
-
 import hmac
 import struct
 from base64 import b64encode

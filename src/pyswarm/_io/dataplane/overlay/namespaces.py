@@ -4,8 +4,6 @@ A namespace exists as long as a process, a descriptor or a socket refers to it, 
 removed after a node was killed.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator

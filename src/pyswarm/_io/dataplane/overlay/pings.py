@@ -4,8 +4,6 @@ The sockets stay in the namespace in which they were opened, so the pings take t
 networks' own traffic, and no host on that path can distinguish the pings from that traffic.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 import sys

@@ -8,8 +8,6 @@ back to the socket. Nothing changes on the host, and all rules disappear with th
 The client's port is not kept, because a client could then occupy a port that the task needs.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from contextlib import ExitStack

@@ -5,8 +5,6 @@ that includes a shared secret, which the managers rotate. Until the next handsha
 its keys, so no packet is lost while the new secret spreads.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from typing import Any
 

@@ -1,8 +1,6 @@
 """The networks of a node's tasks: in the kernel if the node runs as root, else in a user
 namespace."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import AsyncIterator, Sequence

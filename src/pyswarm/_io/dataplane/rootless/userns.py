@@ -9,8 +9,6 @@ sockets from :meth:`UserNamespace.open_socket`.
 Methods block for a few milliseconds, and can be called from any thread.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
