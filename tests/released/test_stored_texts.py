@@ -28,6 +28,7 @@ RELEASED = {
     "PREEMPTED_BY": "preempted by ",
     "MESSAGE_GANG": "the gang needs room for all its tasks at once",
     "STICKY_WAIT": "the sticky slot waits for",
+    "DATA_WAIT": "the data of its local volumes is on",
     "AUTOMATIC_ROLLBACK": "update rolled back",
     "LAST_GOOD_ROLLBACK": "manually requested rollback to the last good spec",
     "NOT_A_MANAGER": (

@@ -6,7 +6,7 @@ from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.loading import LoadsInSteps
 from pyswarm._core.orchestrator.reasons import because
 from pyswarm._core.orchestrator.task import is_live, tasks_of_slot
-from pyswarm._core.orchestrator.volume_nodes import data_nodes
+from pyswarm._core.orchestrator.volume_nodes import data_nodes, records_of, user_of
 from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm._core.store.volume_names import volume_name
 from pyswarm.model.encoding.format_gates import STICKY_VOLUMES_FORMAT
@@ -29,13 +29,15 @@ class LocalVolumes(LoadsInSteps):
         self._waiting: dict[str, None] = {}  # the tasks with `data_nodes` that are not placed yet
         self._start_loading(self._load(view), in_steps)
 
-    def _load(self, view: Reader) -> Iterator[None]:
+    def _load(self, view: Reader, *, with_ended: bool = False) -> Iterator[None]:
+        """Tasks that have ended count only when recording begins, since records can be dropped."""
         for service in view.services():
             has_volumes = named_local_volumes(service.spec.task)
             for task in view.tasks_of_service(service.id) if has_volumes else ():
                 if _waits_for_data(task):
                     self._waiting[task.id] = None
-                if any(_corrections(view, task)):
+                counts = with_ended or task.state <= TaskState.RUNNING
+                if counts and any(_corrections(view, task)):
                     self._due[task.id] = None
                 yield
             yield
@@ -44,19 +46,22 @@ class LocalVolumes(LoadsInSteps):
         return 0.0 if self._due else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
-        """Process the tasks that have started, and those whose data may be on other nodes now."""
+        """Process the tasks that have started, and those whose data may be on other nodes now. That
+        includes a run that waits for another, which has ended without starting."""
         may_have_moved = False
         for kind, old, new, _ in changed:
             if kind == "task":
                 container = (new or old).spec.container
                 if container is not None and container.mounts:
                     self._note(old, new)
+                    has_ended = new is None or new.state > TaskState.RUNNING
+                    may_have_moved |= has_ended and not has_started(new or old)
             elif kind == "node":
                 may_have_moved |= bool(old and (not new or old.volumes != new.volumes))
             elif kind == "service":
                 may_have_moved |= bool(old and new and old.spec != new.spec)
             elif kind == "swarm" and old and new and old.format != new.format:
-                list(self._load(tx))
+                list(self._load(tx, with_ended=True))
         if may_have_moved:
             self._due |= self._waiting
         while self._due and tx.writes_left > 0 and not tx.must_pause():
@@ -69,7 +74,7 @@ class LocalVolumes(LoadsInSteps):
             self._waiting[new.id] = None
         elif old:
             self._waiting.pop(old.id, None)
-        if new and has_started(new):
+        if new and has_started(new) and (old is None or old.state <= TaskState.RUNNING):
             self._due[new.id] = None
 
 
@@ -95,18 +100,20 @@ def _has_written(task: Task) -> bool:
 
 
 def _record(view: Reader, task: Task, source: str) -> Iterator[Node]:
+    """Yield the nodes whose records change, because a task has written to a volume."""
     name = volume_name(source, task, task.slot if task.has_slot_number else None)
-    record = (name, "", 0)
-    if task.slot and task.job_iteration is None:
-        record = (name, task.service_name, task.slot)
+    new = (name, task.service_name, task.slot) if task.job_iteration is None else (name, "", 0)
+    if new[2]:
         slot = filter(_has_written, view.tasks_of_slot(task.service_id, task.slot))
         writers = (one for one in slot if source in written_volumes(one.spec))
         task = max(writers, key=lambda one: (is_live(one), one.created_at))
-    if (node := view.node(task.node_id)) is None or record in node.volumes:
+    if (node := view.node(task.node_id)) is None or new in node.volumes:
         return
-    for other in view.select("node", "volume", record) if record[1] else ():
-        yield replace(other, volumes=tuple([one for one in other.volumes if one != record]))
-    records = sorted((*node.volumes, record), key=lambda one: bool(one[1]))
+    for old in records_of(view, name) if new[2] else ():  # the slot has moved, or was taken over
+        if old.slot == task.slot and (old.service == task.service_name or not user_of(view, old)):
+            other = view.need("node", old.node.id)
+            yield replace(other, volumes=tuple([one for one in other.volumes if one != old[1:]]))
+    records = [*(node := view.need("node", node.id)).volumes, new]
     if len(records) > RECORDS_MAX:  # jobs, which tend to have many volumes, are forgotten first
-        del records[records[0] == record]
+        records.remove(next((one for one in records if not one[1]), records[0]))
     yield replace(node, volumes=tuple(records))

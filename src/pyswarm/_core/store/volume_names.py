@@ -34,5 +34,6 @@ def needed_names(service: Service) -> dict[str, str]:
     return {
         volume_name(source, service, slot): source
         for source in needed_volumes(service.spec)
+        if ".Node." not in source  # it is meant to differ between nodes
         for slot in (slots if ".Task" in source else slots[:1])
     }

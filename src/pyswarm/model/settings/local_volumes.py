@@ -33,10 +33,14 @@ def named_local_volumes(spec: TaskSpec) -> list[str]:
     return [mount.source for mount in _named_local_mounts(spec)]
 
 
+def disk_mounts(spec: TaskSpec) -> list[Mount]:
+    """Return the mounts of those of these volumes that are on a disk."""
+    return [one for one in _named_local_mounts(spec) if _file_system(one) not in ("tmpfs", "ramfs")]
+
+
 def written_volumes(spec: TaskSpec) -> list[str]:
-    """Return those of these volumes to which a task can write, and which are on a disk."""
-    mounts = (mount for mount in _named_local_mounts(spec) if not mount.read_only)
-    return [mount.source for mount in mounts if _file_system(mount) not in ("tmpfs", "ramfs")]
+    """Return the volumes of those mounts to which a task can write."""
+    return [mount.source for mount in disk_mounts(spec) if not mount.read_only]
 
 
 def written_host_paths(spec: TaskSpec) -> list[str]:

@@ -17,7 +17,7 @@ from pyswarm.errors import InvalidArgument, shown
 from pyswarm.model.encoding.format_gates import STICKY_VOLUMES_FORMAT
 from pyswarm.model.objects import Task
 from pyswarm.model.settings.budgets import MAX_UNAVAILABLE, max_unavailable
-from pyswarm.model.settings.local_volumes import named_local_volumes, written_volumes
+from pyswarm.model.settings.local_volumes import disk_mounts, written_volumes
 from pyswarm.model.specs import (
     Global,
     GlobalJob,
@@ -99,7 +99,7 @@ def _has_sticky_volume(spec: ServiceSpec) -> bool:
 
 def needed_volumes(spec: ServiceSpec) -> tuple[str, ...]:
     """Return the local volumes whose data a service or job needs."""
-    names = dict.fromkeys(named_local_volumes(spec.task))
+    names = {mount.source: None for mount in disk_mounts(spec.task)}
     return tuple(names) if names and (STICKY not in spec.labels or is_sticky_by_label(spec)) else ()
 
 

@@ -39,7 +39,8 @@ def group_key(task: Task) -> GroupKey:
 
 def single_key(task: Task) -> GroupKey:
     """Return the key of a group of ``task`` alone. Such keys sort in the order of placement."""
-    order = f"{not succeeds_stopped_task(task):d}{task.slot:09}{task.id}"
+    is_free = task.data_nodes is None  # it comes later, so that it spreads away from others' data
+    order = f"{not succeeds_stopped_task(task):d}{is_free:d}{task.slot:09}{task.id}"
     return (task.service_id, task.spec_version, order)
 
 

@@ -471,12 +471,14 @@ class ClusterState:
     def data_note(self, task: Task, why: str = "") -> str:
         """Say where the data is that a task waits for, and ``why`` it cannot go there."""
         names = sorted(self.by_id[id].name for id in task.data_nodes or () if id in self.by_id)
-        where = abridged(names) or "different nodes"
+        where = abridged(names) or "no single node"
         return f"{DATA_WAIT} {where}{f': {why}' * bool(why)}; {STICKY_HINT}"
 
     def only_node(self, task: Task) -> str:
         """Return the id of the only node that matters for a pending task; "" if all do."""
-        return task.node_id or (info.id if (info := self.slot_node(task)) else "")
+        with_data = task.data_nodes[0] if task.data_nodes and len(task.data_nodes) == 1 else ""
+        info = self.slot_node(task) or self.by_id.get(with_data)
+        return task.node_id or (info.id if info else "")
 
     def touch_freed(self, info: NodeInfo) -> None:
         """Note that a node may rank better, or fit where it did not."""

@@ -1,13 +1,13 @@
-"""Refuses services and jobs that share a local volume, but may not meet on one node."""
+"""Refuses services and jobs that may not meet the data of their local volumes on one node."""
 
 from collections.abc import Iterable, Iterator
 
 from pyswarm._core.node.handlers.stack_record import undo_plan
 from pyswarm._core.orchestrator.fit import meets_constraints
-from pyswarm._core.orchestrator.task import is_job, is_pinned
-from pyswarm._core.orchestrator.volume_nodes import nodes_of_volumes
+from pyswarm._core.orchestrator.task import is_job, is_pinned, tasks_of_slot
+from pyswarm._core.orchestrator.volume_nodes import nodes_of_volumes, nodes_with_data, records_of
 from pyswarm._core.store import Reader, Transaction
-from pyswarm._core.store.volume_names import needed_names
+from pyswarm._core.store.volume_names import SLOTS_COMPARED, needed_names
 from pyswarm.errors import FailedPrecondition
 from pyswarm.model.labels import NAMESPACE
 from pyswarm.model.objects import Node, Service
@@ -15,11 +15,14 @@ from pyswarm.model.requests import CreateService, UpdateService
 from pyswarm.model.settings.label_settings import SCHEDULE
 from pyswarm.model.settings.local_volumes import written_volumes
 from pyswarm.model.settings.policies import STICKY, needed_volumes
-from pyswarm.model.specs import ServiceSpec
+from pyswarm.model.specs import ReplicatedJob, ServiceSpec, concurrency
 from pyswarm.model.states import Availability, Role
+from pyswarm.model.strings import abridged
 from pyswarm.scheduler.matching.constraint import Neighbours
 from pyswarm.scheduler.matching.neighbours import ConstrainedService, mentions, on_neighbours
 from pyswarm.scheduler.matching.values import OneOf
+
+ACCEPT = f"or accept that with sticky=False (the label {STICKY}=false)"
 
 
 def check_shared_volumes(tx: Transaction, mark: int, stack: str = "") -> Iterator[None]:
@@ -37,6 +40,9 @@ def check_shared_volumes(tx: Transaction, mark: int, stack: str = "") -> Iterato
     checked, sharing = set[str](), _Sharing(tx)
     for new in changed:
         checked.add(new.id)
+        error = _scattered_data(tx, new) or sharing.splitting_job(new, before[new.id])
+        if error and not _are_restored(tx, stack, changed):
+            raise error
         for volume in needed_names(new):
             for other in tx.select("service", "local_volume", volume):
                 if other.id in checked:
@@ -50,6 +56,28 @@ def check_shared_volumes(tx: Transaction, mark: int, stack: str = "") -> Iterato
                     # Of two new services, the later one more likely depends on the other.
                     raise sharing.refusal((new, other) if other_was else (other, new), volume)
                 yield
+
+
+def _scattered_data(view: Reader, service: Service) -> FailedPrecondition | None:
+    """Return an error if no node has the data of all volumes of a slot. An update would otherwise
+    stop a task whose successor cannot start."""
+    sources, first = needed_volumes(service.spec), int(not is_job(service))
+    count = min(service.replicas or 0, SLOTS_COMPARED) if len(sources) > 1 else 0
+    for slot in range(first, first + count):
+        earlier = tasks_of_slot(view, service, slot, "")
+        found = {one: nodes_with_data(view, service, one, slot, earlier) for one in sources}
+        if any(found.values()) and not set.intersection(*filter(None, found.values())):
+            places = (
+                f"{source} on {abridged(sorted(view.need('node', id).hostname for id in ids))}"
+                for source, ids in found.items()
+                if ids
+            )
+            return FailedPrecondition(
+                f"no node has the data of all local volumes of {service.spec.name}: "
+                + "; ".join(places),
+                hint=f"copy it to one node, and constrain node.hostname to that, {ACCEPT}",
+            )
+    return None
 
 
 def _what_counts(spec: ServiceSpec) -> object:
@@ -89,12 +117,35 @@ class _Sharing:
         self._eligible: dict[tuple[str, ...], dict[str, Node]] = {}
         self._used: dict[tuple[str, str], set[str]] = {}
 
+    def splitting_job(self, job: Service, old: Service | None) -> FailedPrecondition | None:
+        """Return an error if a job's tasks would begin a new volume on several nodes at once. Once
+        it has data, they all go there."""
+        mode, had = job.spec.mode, written_volumes(old.spec.task) if old else ()
+        if not isinstance(mode, ReplicatedJob) or min(concurrency(mode), job.replicas or 0) < 2:
+            return None
+        written = written_volumes(job.spec.task)
+        for volume in needed_volumes(job.spec):
+            is_new = volume not in had and not nodes_with_data(self._view, job, volume, 0, ())
+            is_shared = volume in written and not (".Task." in volume or ".Node." in volume)
+            if (
+                is_new
+                and is_shared
+                and len(self._nodes(job)) > 1
+                and not self._follows(job, volume)
+            ):
+                return FailedPrecondition(
+                    f"the tasks of job {job.spec.name} may write to the local volume {volume} on "
+                    "several nodes, so that none has all the data",
+                    hint=f"constrain the job to one node, {ACCEPT}",
+                )
+        return None
+
     def may_miss(self, one: Service, other: Service, volume: str) -> bool:
         """Return whether one writes to the volume, and they may get different nodes."""
         if len(nodes := self._nodes(one)) <= 1 and nodes.keys() == self._nodes(other).keys():
             return False
         is_templated = _source(one, volume) != volume or _source(other, volume) != volume
-        if is_templated and self._view.select("node", "volume", volume):
+        if is_templated and records_of(self._view, volume):
             return False  # no constraint can pair slots, but their tasks go to existing data
         return (_writes(one, volume) or _writes(other, volume)) and not (
             self._finds(one, other, volume) or self._finds(other, one, volume)
@@ -122,8 +173,7 @@ class _Sharing:
         return FailedPrecondition(
             f"{first} shares the local volume {volume} with {second}, "
             "but may run on another node, where that volume is empty",
-            hint=f"{self._remedy(first, guest, owner, volume)}, "
-            f"or accept that with sticky=False (the label {STICKY}=false)",
+            hint=f"{self._remedy(first, guest, owner, volume)}, {ACCEPT}",
         )
 
     def _remedy(self, name: str, guest: Service, owner: Service, volume: str) -> str:
@@ -159,8 +209,11 @@ class _Sharing:
     def _used_on(self, service: Service, volume: str) -> set[str]:
         """Return the ids of the nodes on which a service's slots last used the volume."""
         if (key := (service.id, volume)) not in self._used:
-            tasks = self._view.tasks_of_service(service.id)
-            nodes = nodes_of_volumes(self._view, service, [_source(service, volume)], tasks)
+            view, source = self._view, _source(service, volume)
+            nodes = nodes_of_volumes(service, [source], view.tasks_of_service(service.id))
+            own = (one for one in records_of(view, volume) if one.service == service.spec.name)
+            if not nodes and any(one.slot == 1 for one in own):  # it was created again
+                nodes = (*nodes_with_data(view, service, source, 1, ()),)
             self._used[key] = set(filter(self._view.node, nodes))
         return self._used[key]
 

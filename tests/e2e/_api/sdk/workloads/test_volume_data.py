@@ -7,6 +7,7 @@ import pytest
 from pyswarm import FailedPrecondition, service_spec
 from pyswarm._core.orchestrator import local_volumes
 from pyswarm.model.encoding.format_gates import STICKY_VOLUMES_FORMAT
+from pyswarm.model.rules.limits import KEEP_OUTPUT
 from pyswarm.testing import LocalSwarm, placement
 from support.format_versions import found_swarms_in
 
@@ -97,15 +98,12 @@ async def test_a_new_replica_does_not_take_the_node_that_a_removed_follower_had_
         assert await at.nodes(db) == "ca"
 
 
-async def test_a_first_replica_that_starts_late_does_not_join_the_second():
-    async with site("ac") as at:
-        db = await at.start("db", replicas=2, max_replicas_per_node=1, **ROWS)
-        first, second = await at.nodes(db)
-        await at.swarm.crash(first)
-        await (await at.cluster.nodes.get(first)).remove(force=True)
-        await db.remove()
-        await at.swarm.join("d")
-        assert await at.nodes(await at.start("db", replicas=2, **ROWS)) == f"d{second}"
+async def test_a_replica_whose_node_was_removed_does_not_join_another():
+    async with site() as at:
+        assert await at.leave("db", replicas=2, **ROWS) == "ab"
+        await at.set("a", "drain")
+        await (await at.cluster.nodes.get("a")).remove(force=True)
+        assert await at.nodes(await at.start("db", replicas=2, **ROWS)) == "cb"
 
 
 @pytest.mark.parametrize("user", [ROWS, JOB, READER])
@@ -133,6 +131,36 @@ async def test_data_that_was_copied_to_a_named_node_is_found_there_from_then_on(
         await at.leave("db", **ROWS | on("a"))
         assert await at.leave("db", **ROWS | on("c")) == "c"
         assert await at.leave("db", **ROWS) == await at.leave("backup", **JOB) == "c"
+
+
+@pytest.mark.parametrize("user", [ROWS, JOB])
+async def test_the_copy_that_a_renamed_service_has_left_behind_is_not_used(user):
+    async with site() as at:
+        await at.leave("db", **ROWS | on("a"))
+        await at.leave("backup", **JOB)
+        await at.leave("renamed", **ROWS | on("c"))
+        assert await at.leave("db", **user) == "c"
+
+
+async def test_two_replicas_never_inherit_the_same_volume():
+    async with site("ac") as at:
+        assert await at.leave("db", replicas=2, max_replicas_per_node=1, **ROWS) == "ac"
+        await at.leave("tool", **ROWS | on("c"))
+        assert await at.nodes(await at.start("db", replicas=2, **ROWS)) == "ac"
+
+
+@pytest.mark.parametrize("user", [ROWS, JOB])
+async def test_nobody_is_sent_to_a_running_service_that_wants_a_volume_for_each_node(user):
+    async with site("ac") as at:
+        await at.start("blue", sticky=False, **ROWS | on("c"))
+        assert await at.nodes(await at.start("green", **user)) == "a"
+
+
+async def test_a_volume_in_memory_waits_for_no_data():
+    async with site("ac") as at:
+        await at.leave("db", **ROWS | on("c"))
+        mount = "type=volume,src=rows,dst=/data,volume-opt=type=tmpfs,volume-opt=device=tmpfs"
+        assert await at.leave("web", image="app", mounts=[mount]) == "a"
 
 
 @pytest.mark.parametrize("mounts", [["rows:/data"], ["rows:/data:ro"]])
@@ -176,14 +204,69 @@ async def test_a_reader_of_a_volume_that_was_filled_by_hand_can_restart_where_it
         assert await at.nodes(web) == "a"
 
 
-async def test_a_task_waits_if_no_node_has_all_of_its_data():
+@pytest.mark.parametrize("keywords", [JOB, ROWS])
+async def test_a_service_is_refused_if_no_node_has_all_of_its_data(keywords):
     async with site() as at:
-        await at.leave("one", **JOB | on("a"))
-        await at.leave("two", **JOB | on("b") | {"mounts": ["more:/more"]})
-        for keywords in (JOB, ROWS):
-            both = await at.start("both", **keywords | {"mounts": ["rows:/data", "more:/more"]})
-            assert f"{WAITS} different nodes" in str(await both.explain())
-            await both.remove()
+        await at.leave("restore", **JOB | on("b") | {"mounts": ["more:/more"]})
+        db = await at.start("db", **keywords | on("c"))
+        both = {"mounts": ["rows:/data", "more:/more"], "constraints": []}
+        with pytest.raises(FailedPrecondition, match="volumes of db: rows on c; more on b"):
+            await db.update(**both)
+        await db.update(**both | on("c"))
+        assert await at.nodes(db) == "c"
+
+
+async def test_a_rollback_waits_if_no_node_has_all_of_its_data():
+    async with site() as at:
+        db = await at.start("db", **ROWS | {"mounts": ["rows:/data", "more:/more"]})
+        await db.update(mounts=["rows:/data"], sticky=False, **on("c"))
+        assert await at.nodes(db) == "c"
+        await db.rollback()
+        assert await at.nodes(db) == "-"
+        assert f"{WAITS} no single node" in str(await db.explain())
+
+
+async def test_the_first_replica_gets_the_data_of_a_slot_that_no_longer_exists():
+    async with site("ac") as at:
+        db = await at.start("db", replicas=2, max_replicas_per_node=1, **ROWS)
+        assert await at.nodes(db) == "ac"
+        await db.remove()
+        await at.set("a", "drain")
+        await (await at.cluster.nodes.get("a")).remove(force=True)
+        await at.swarm.join("d")
+        assert await at.nodes(await at.start("db", **ROWS)) == "c"
+
+
+async def test_a_named_node_releases_a_replica_that_has_not_run_since_it_was_created_again():
+    async with site() as at:
+        await at.leave("db", **ROWS | on("c"))
+        await at.set("c", "drain")
+        db = await at.start("db", **ROWS)
+        await db.update(**on("b"))
+        assert await at.nodes(db) == "b"
+
+
+async def test_a_job_cannot_begin_a_volume_on_several_nodes_at_once():
+    async with site("ac") as at:
+        with pytest.raises(FailedPrecondition, match="so that none has all the data"):
+            await at.start("job", replicas=2, **JOB)
+        per_node = {"mounts": ["cache-{{.Node.ID}}:/data"]}
+        for free in ({"sticky": False, "mounts": ["x-y:/data"]}, PER_SLOT, per_node, per_node):
+            assert "a" in await at.leave("job", replicas=2, **JOB | free)
+        assert await at.leave("job", replicas=2, **JOB | per_node | on("c")) == "cc"
+        assert await at.leave("job", replicas=2, **JOB | on("c")) == "cc"
+        assert await at.leave("job", replicas=2, **JOB) == "cc"
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_runs_that_begin_a_volume_together_go_to_one_node(is_cancelled):
+    async with site() as at:
+        run = JOB | {"labels": {KEEP_OUTPUT: "true"}, "constraints": ["services==open"]}
+        runs = [await at.start(name, **run) for name in "xyz"]
+        if is_cancelled:
+            await runs.pop(0).remove()
+        await at.start("open", image="app", mode="global")
+        assert {await at.nodes(run) for run in runs} == {"a"}
 
 
 async def test_slots_that_share_templated_volumes_start_one_service_after_the_other():
@@ -202,7 +285,7 @@ async def test_slots_that_share_templated_volumes_start_one_service_after_the_ot
 async def test_a_node_forgets_the_oldest_volumes_of_jobs_first(monkeypatch):
     monkeypatch.setattr(local_volumes, "RECORDS_MAX", 3)
     async with site("c") as at:
-        await at.leave("db", **ROWS)
+        await at.leave("logs", mode="global", **ROWS)
         for name in "xyz":
             await at.leave("job", **JOB | {"mounts": [f"{name}-out:/data"]})
         volumes = (await at.cluster.nodes.get("c")).value.volumes
@@ -226,3 +309,11 @@ def test_a_fleet_does_not_count_on_room_beside_the_data(name, user):
     fleet = placement.fleet(nodes, [service_spec("db", **ROWS | on("a")), full]).remove("db")
     with pytest.raises(AssertionError, match="sticky=False"):
         placement.assert_placed(fleet.deploy(service_spec(name, reserve_cpu=1, **user)).plan, name)
+
+
+def test_a_fleet_knows_that_a_job_waits_for_the_data_that_it_has_begun():
+    fleet = placement.fleet(placement.nodes(3), [service_spec("job", **JOB)])
+    with pytest.raises(AssertionError, match="sticky=False") as caught:
+        fleet.assert_survives()
+    assert "constraints" not in str(caught.value)
+    fleet.deploy(service_spec("job", sticky=False, **JOB)).assert_survives()
