@@ -4,8 +4,6 @@ The errors name the value's class and not the value, which may be a secret in th
 Only :func:`check_count` shows the value.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterable
 from contextlib import suppress

@@ -4,8 +4,6 @@ There is no jitter. A caller that must not retry in lockstep with other nodes ad
 itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 

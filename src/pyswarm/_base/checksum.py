@@ -5,8 +5,6 @@ OpenSSL's, which takes no digest size, and also blocks the module ``_blake2``. T
 is computed in Python, which is far slower. Nothing relies on it for security.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from math import isqrt

@@ -5,8 +5,6 @@ which is skipped later. Keys due at the same moment come in key order, regardles
 deadlines were set.
 """
 
-from __future__ import annotations
-
 from heapq import heapify, heappop, heappush
 from typing import Generic, TypeVar
 

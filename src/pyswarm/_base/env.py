@@ -4,8 +4,6 @@ Nothing here reads a clock. Only :func:`system_entropy` uses the operating syste
 are used alone.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, MutableSequence, Sequence
 from random import Random

@@ -4,8 +4,6 @@ As in Swarm, an id is 17 random bytes with the top bit set, as a number in base 
 first digit, which is not evenly distributed. The caller draws another id if one is taken.
 """
 
-from __future__ import annotations
-
 from pyswarm._base.env import Rng
 
 ID_LENGTH = 25

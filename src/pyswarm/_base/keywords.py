@@ -4,8 +4,6 @@ Python does not check ``**options: Unpack[…]`` at run time. The accepted keywo
 function's signature, so they are not listed a second time.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import textwrap

@@ -1,7 +1,5 @@
 """Tables for notebooks: what ``_repr_html_`` returns. All text is escaped."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 

@@ -4,8 +4,6 @@ A duration is a number of seconds, a ``timedelta``, or a string in Go's syntax w
 unit ``d`` for 24 hours.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from math import isfinite

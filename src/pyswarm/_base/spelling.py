@@ -1,7 +1,5 @@
 """Finds the name to suggest for a mistyped one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 

@@ -5,8 +5,6 @@ yields after each piece of work: the number of objects that it has handled, or N
 also yield a function, which the driver may call in a thread; see :func:`compute`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 from itertools import islice
 from typing import TypeAlias, TypeVar, TypeVarTuple

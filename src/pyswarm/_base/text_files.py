@@ -1,7 +1,5 @@
 """Decodes the text files of users, whichever editor or shell has saved them."""
 
-from __future__ import annotations
-
 import json
 
 from pyswarm._base.arguments import as_bytes

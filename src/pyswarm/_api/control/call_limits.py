@@ -5,8 +5,6 @@ same way, and keeps such a call in a queue. Each group of calls has its own coun
 which wait for a long time cannot hold up the calls that would end their wait.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Literal

@@ -5,8 +5,6 @@ names of objects, and to keep a job from being repeated.
 A client of 1.5 also leaves out trailing arguments, for which the methods have defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from inspect import BoundArguments
 from typing import Any

@@ -31,8 +31,6 @@ frames may stand between two pieces. ``WANTS_RECEIPT`` may precede a frame or a 
 answers it with ``RECEIPT`` (:mod:`.send_window`). Both take the place of a length.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from enum import IntEnum

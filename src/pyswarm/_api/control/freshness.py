@@ -6,8 +6,6 @@ before it began. So a manager serves limited callers only for a short time after
 its last such read.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from math import inf
 

@@ -9,8 +9,6 @@ Besides refusing what exceeds a limit, a guard paces its caller (:mod:`.pacing`)
   slow down only the calls that do so. Their objects are not looked at in the first place.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable, Sequence
 from contextvars import ContextVar

@@ -4,8 +4,6 @@ Each piece of work has an estimated cost in seconds, which is a few times its re
 that has spent more than the time that has passed waits.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 import trio

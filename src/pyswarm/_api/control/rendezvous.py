@@ -4,8 +4,6 @@ The process that holds the lock file there runs the node and serves the socket b
 use this module for both ``shared=True`` and ``own_process=True``.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

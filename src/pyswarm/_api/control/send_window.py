@@ -7,8 +7,6 @@ The window grows by what was both sent and confirmed recently. The time of a rec
 overstate the speed, since receipts arrive in bursts when they queue behind the peer's own data.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 import trio

@@ -4,8 +4,6 @@ On its own socket, the task sends one line: its secret, a space and the id of a 
 then relays the connection to that manager. Without an id, the node answers with the managers' ids.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path

@@ -5,8 +5,6 @@ changes, even if its class moves or is renamed. A new field comes last, has a de
 declared with ``metadata=since(FORMAT)``, so that it is not sent to older clients.
 """
 
-from __future__ import annotations
-
 from enum import Enum
 from functools import cache
 from importlib import import_module

@@ -4,8 +4,6 @@ Since API 1.44, such mounts are recursively read-only by default. A refusal woul
 ``-v SOURCE:TARGET:ro``, although few sources have submounts.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """A container engine's stream of events, which outlasts restarts of the engine."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import AsyncGenerator, Mapping
 from decimal import Decimal

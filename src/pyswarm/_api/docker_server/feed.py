@@ -4,8 +4,6 @@ A client's stream stays open while the node joins and leaves swarms; outside a s
 commits.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import AsyncGenerator, Callable
 from contextlib import closing

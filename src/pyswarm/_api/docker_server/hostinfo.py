@@ -1,7 +1,5 @@
 """Describes this host for the answer to ``info``, in a swarm or not."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import platform

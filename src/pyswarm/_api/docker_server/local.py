@@ -4,8 +4,6 @@ They work on any node, and outside a swarm if there is an executor. An answer le
 executor does not support: a custom executor may have no images or volumes.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import secrets

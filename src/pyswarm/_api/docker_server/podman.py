@@ -5,8 +5,6 @@ further. Its API version says nothing about that, so these rules hold for every 
 its native routes (``/libpod``) are left alone.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

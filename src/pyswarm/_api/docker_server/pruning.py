@@ -4,8 +4,6 @@ Podman and Docker before 23.0 ignore whether a volume has a name. Podman also re
 that match any one of several filters.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -5,8 +5,6 @@ gain later stay closed. Nothing but the method and the target is passed on, and 
 never proxied to the engine, so a client cannot send a second request that bypasses the list.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Mapping

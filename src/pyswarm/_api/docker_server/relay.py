@@ -9,8 +9,6 @@ Examples are ``build``, ``exec -it``, ``logs -f`` and ``load``.
 A joined connection ends with its answer, since the next request may not be for the engine.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import re

@@ -6,8 +6,6 @@ generator, or whose error is raised there; the handler's return value is the ans
 decides nothing about the API. The host's node runs in the same loop.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import ssl

@@ -4,8 +4,6 @@ The resize precedes the answer to the start request, so a client's own resize co
 A program that reads the size immediately may still see the engine's default.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 from urllib.parse import quote

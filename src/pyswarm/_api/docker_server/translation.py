@@ -7,8 +7,6 @@ changed, and refuses options that an older engine, or Podman, would silently ign
 without a version counts as one of the daemon's newest version, as it does on Docker.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

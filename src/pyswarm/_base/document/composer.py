@@ -4,8 +4,6 @@ The composer refuses duplicate keys, resolves aliases and merge keys, and counts
 aliases add, so that a few lines cannot become millions of values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from typing import Any

@@ -5,8 +5,6 @@ string is expected. Its ``value`` is the typed value that YAML reads, by the rul
 that Docker uses: ``0755`` and ``0x1F`` are numbers; ``22:22``, ``yes`` and dates are strings.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -6,8 +6,6 @@ no line numbers. A string is taken as it is in the file: ``01`` stays ``01``. ``
 mapping with a table that maps keys to the functions that read their values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar, cast
 

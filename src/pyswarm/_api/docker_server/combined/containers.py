@@ -5,8 +5,6 @@ container, its *holder*. These views give the container its networks and ports, 
 holders and their image out of lists, counts and events.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

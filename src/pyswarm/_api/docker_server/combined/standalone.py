@@ -5,8 +5,6 @@ a container. The engine itself stops, restarts and removes containers, so a back
 them with their records. Events only tell it when to look.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import secrets

@@ -11,8 +11,6 @@ container's non-overlay networks, published ports and route to the outside.
 Every step is idempotent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
