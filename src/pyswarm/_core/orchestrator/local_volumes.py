@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pyswarm._base.env import Rng
 from pyswarm._core.orchestrator.loading import LoadsInSteps
 from pyswarm._core.orchestrator.reasons import because
-from pyswarm._core.orchestrator.task import is_live, tasks_of_slot
+from pyswarm._core.orchestrator.task import is_job, is_live, tasks_of_slot
 from pyswarm._core.orchestrator.volume_nodes import data_nodes, records_of, user_of
 from pyswarm._core.store import Changes, Reader, Transaction
 from pyswarm._core.store.volume_names import volume_name
@@ -13,7 +13,8 @@ from pyswarm.model.encoding.format_gates import STICKY_VOLUMES_FORMAT
 from pyswarm.model.objects import Node, Task
 from pyswarm.model.replace import replace
 from pyswarm.model.rules.backoff import has_started
-from pyswarm.model.settings.local_volumes import named_local_volumes, written_volumes
+from pyswarm.model.rules.limits import KEEP_OUTPUT
+from pyswarm.model.settings.local_volumes import disk_mounts, written_volumes
 from pyswarm.model.states import TaskState
 
 RECORDS_MAX = 1000  # for each node; the swarm does not learn when a volume is deleted
@@ -26,15 +27,15 @@ class LocalVolumes(LoadsInSteps):
 
     def __init__(self, view: Reader, now: float, *, in_steps: bool = False) -> None:
         self._due: dict[str, None] = {}  # tasks
-        self._waiting: dict[str, None] = {}  # the tasks with `data_nodes` that are not placed yet
+        self._waiting: dict[str, None] = {}  # the tasks with volumes that are not placed yet
         self._start_loading(self._load(view), in_steps)
 
     def _load(self, view: Reader, *, with_ended: bool = False) -> Iterator[None]:
         """Tasks that have ended count only when recording begins, since records can be dropped."""
         for service in view.services():
-            has_volumes = named_local_volumes(service.spec.task)
+            has_volumes = disk_mounts(service.spec.task)
             for task in view.tasks_of_service(service.id) if has_volumes else ():
-                if _waits_for_data(task):
+                if _may_need_data(task):
                     self._waiting[task.id] = None
                 counts = with_ended or task.state <= TaskState.RUNNING
                 if counts and any(_corrections(view, task)):
@@ -46,20 +47,19 @@ class LocalVolumes(LoadsInSteps):
         return 0.0 if self._due else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
-        """Process the tasks that have started, and those whose data may be on other nodes now. That
-        includes a run that waits for another, which has ended without starting."""
+        """Process the tasks that have started, and those whose data may be on other nodes now."""
         may_have_moved = False
         for kind, old, new, _ in changed:
             if kind == "task":
                 container = (new or old).spec.container
                 if container is not None and container.mounts:
                     self._note(old, new)
-                    has_ended = new is None or new.state > TaskState.RUNNING
-                    may_have_moved |= has_ended and not has_started(new or old)
+                    may_have_moved |= _may_release_runs(old, new)
             elif kind == "node":
                 may_have_moved |= bool(old and (not new or old.volumes != new.volumes))
-            elif kind == "service":
-                may_have_moved |= bool(old and new and old.spec != new.spec)
+            elif kind == "service" and self._waiting:  # the records of a job do not name it
+                is_edited = old.spec != new.spec if old and new else not is_job(old or new)
+                may_have_moved |= is_edited and bool(disk_mounts((old or new).spec.task))
             elif kind == "swarm" and old and new and old.format != new.format:
                 list(self._load(tx, with_ended=True))
         if may_have_moved:
@@ -70,7 +70,7 @@ class LocalVolumes(LoadsInSteps):
                 tx.update(correction, because("local-volumes"))
 
     def _note(self, old: Task | None, new: Task | None) -> None:
-        if new and _waits_for_data(new):
+        if new and _may_need_data(new):
             self._waiting[new.id] = None
         elif old:
             self._waiting.pop(old.id, None)
@@ -78,13 +78,20 @@ class LocalVolumes(LoadsInSteps):
             self._due[new.id] = None
 
 
-def _waits_for_data(task: Task) -> bool:
-    return task.data_nodes is not None and task.state <= TaskState.PENDING and is_live(task)
+def _may_need_data(task: Task) -> bool:
+    return task.state <= TaskState.PENDING and is_live(task) and bool(disk_mounts(task.spec))
+
+
+def _may_release_runs(old: Task | None, new: Task | None) -> bool:
+    """Return whether a ``run``, for which others may wait, has found no node or never started."""
+    if old is None or KEEP_OUTPUT not in old.service_labels or has_started(new or old):
+        return False
+    return new is None or new.state > TaskState.RUNNING or bool(old.err) != bool(new.err)
 
 
 def _corrections(view: Reader, task: Task) -> Iterator[Node | Task]:
     """Yield the objects that must be written for a task, each before the next is computed."""
-    if _waits_for_data(task) and (service := view.service(task.service_id)):
+    if _may_need_data(task) and (service := view.service(task.service_id)):
         slot = tasks_of_slot(view, service, task.slot, task.node_id)
         nodes = data_nodes(view, service, task, [one for one in slot if one.id != task.id])
         if nodes != task.data_nodes:

@@ -5,6 +5,7 @@ leads a new service, a job or a reader to data that others have written.
 """
 
 from collections.abc import Iterable, Sequence
+from operator import attrgetter
 from typing import NamedTuple
 
 from pyswarm._core.orchestrator.conditions import is_job, is_pinned
@@ -164,9 +165,12 @@ def _awaits_first_run(view: Reader, service: Service, source: str) -> bool:
     else makes them meet, since runs are not checked against each other."""
     if KEEP_OUTPUT not in service.spec.labels or "{{" in source or _naming_nodes(service):
         return False
+    needs = attrgetter("placement", "resources")
     return any(
-        task.data_nodes is None and task.state <= TaskState.RUNNING and not has_started(task)
+        # A run that finds no node holds up only those that would find none either.
+        not task.err or needs(task.spec) == needs(service.spec.task)
         for other in view.select("service", "local_volume", (source, KEEP_OUTPUT))
         if other.id != service.id and source in written_volumes(other.spec.task)
         for task in view.tasks_of_service(other.id)
+        if task.data_nodes != () and task.state <= TaskState.RUNNING and not has_started(task)
     )

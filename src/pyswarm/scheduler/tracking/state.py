@@ -471,7 +471,7 @@ class ClusterState:
     def data_note(self, task: Task, why: str = "") -> str:
         """Say where the data is that a task waits for, and ``why`` it cannot go there."""
         names = sorted(self.by_id[id].name for id in task.data_nodes or () if id in self.by_id)
-        where = abridged(names) or "no single node"
+        where = abridged(names) or "no single node yet"
         return f"{DATA_WAIT} {where}{f': {why}' * bool(why)}; {STICKY_HINT}"
 
     def only_node(self, task: Task) -> str:

@@ -15,7 +15,7 @@ from pyswarm.model.requests import CreateService, UpdateService
 from pyswarm.model.settings.label_settings import SCHEDULE
 from pyswarm.model.settings.local_volumes import written_volumes
 from pyswarm.model.settings.policies import STICKY, needed_volumes
-from pyswarm.model.specs import ReplicatedJob, ServiceSpec, concurrency
+from pyswarm.model.specs import ReplicatedJob, ServiceSpec, concurrency, total_completions
 from pyswarm.model.states import Availability, Role
 from pyswarm.model.strings import abridged
 from pyswarm.scheduler.matching.constraint import Neighbours
@@ -82,7 +82,12 @@ def _scattered_data(view: Reader, service: Service) -> FailedPrecondition | None
 
 def _what_counts(spec: ServiceSpec) -> object:
     volumes = [(name, name in written_volumes(spec.task)) for name in needed_volumes(spec)]
-    return volumes, spec.task.placement.constraints
+    return volumes, spec.task.placement.constraints, bool(volumes) and _is_parallel_job(spec)
+
+
+def _is_parallel_job(spec: ServiceSpec) -> bool:
+    mode = spec.mode
+    return isinstance(mode, ReplicatedJob) and min(concurrency(mode), total_completions(mode)) > 1
 
 
 def _source(service: Service, volume: str) -> str:
@@ -118,27 +123,26 @@ class _Sharing:
         self._used: dict[tuple[str, str], set[str]] = {}
 
     def splitting_job(self, job: Service, old: Service | None) -> FailedPrecondition | None:
-        """Return an error if a job's tasks would begin a new volume on several nodes at once. Once
-        it has data, they all go there."""
-        mode, had = job.spec.mode, written_volumes(old.spec.task) if old else ()
-        if not isinstance(mode, ReplicatedJob) or min(concurrency(mode), job.replicas or 0) < 2:
+        """Return an error if a job's tasks would begin a volume on several nodes at once, unless
+        they could do so before. Once it has data, they all go there."""
+        had = self._split_volumes(old) if old else []
+        if not (volumes := [one for one in self._split_volumes(job) if one not in had]):
             return None
-        written = written_volumes(job.spec.task)
-        for volume in needed_volumes(job.spec):
-            is_new = volume not in had and not nodes_with_data(self._view, job, volume, 0, ())
-            is_shared = volume in written and not (".Task." in volume or ".Node." in volume)
-            if (
-                is_new
-                and is_shared
-                and len(self._nodes(job)) > 1
-                and not self._follows(job, volume)
-            ):
-                return FailedPrecondition(
-                    f"the tasks of job {job.spec.name} may write to the local volume {volume} on "
-                    "several nodes, so that none has all the data",
-                    hint=f"constrain the job to one node, {ACCEPT}",
-                )
-        return None
+        return FailedPrecondition(
+            f"the tasks of job {job.spec.name} may write to the local volume {volumes[0]} on "
+            "several nodes, so that none has all the data",
+            hint=f"constrain the job to one node, {ACCEPT}",
+        )
+
+    def _split_volumes(self, job: Service) -> list[str]:
+        if not (needed := needed_volumes(job.spec)) or not _is_parallel_job(job.spec):
+            return []
+        found = {one: nodes_with_data(self._view, job, one, 0, ()) for one in needed}
+        bound = (ids for one, ids in found.items() if ids and ".Task." not in one)
+        if len({*self._nodes(job)}.intersection(*bound)) < 2 or self._needs_neighbour(job, []):
+            return []
+        new = (one for one in written_volumes(job.spec.task) if not found[one])
+        return [one for one in new if ".Task." not in one and ".Node." not in one]
 
     def may_miss(self, one: Service, other: Service, volume: str) -> bool:
         """Return whether one writes to the volume, and they may get different nodes."""
@@ -238,17 +242,22 @@ class _Sharing:
     def _follows(self, service: Service, volume: str) -> bool:
         """Return whether a service's constraints can be met only beside a lasting user of the
         volume: not by a node alone, by a job, or by the tasks of other services."""
+        texts = service.spec.task.placement.constraints
+        others = [
+            one.spec.name
+            for one in _nameable(self._view, texts, service.spec.labels.get(NAMESPACE, ""))
+            if one.id != service.id and any(mentions(texts, one.spec.name))
+            if is_job(one) or volume not in needed_names(one)
+        ]
+        return self._needs_neighbour(service, others)
+
+    def _needs_neighbour(self, service: Service, others: list[str]) -> bool:
+        """Return whether no node with only the ``others`` meets a service's constraints."""
         spec = service.spec
         texts, stack = spec.task.placement.constraints, spec.labels.get(NAMESPACE, "")
         if not (wanted := on_neighbours(texts)):
             return False
         calls = ConstrainedService("", spec.name, stack, texts).calls
-        others = [
-            one.spec.name
-            for one in _nameable(self._view, texts, stack)
-            if one.id != service.id and any(mentions(texts, one.spec.name))
-            if is_job(one) or volume not in needed_names(one)
-        ]
         seen = Neighbours([name for other in others for name in calls(other)], ())
         nodes = self._nodes(service).values()
         return not any(all(one.matches(node, seen) for one in wanted) for node in nodes)

@@ -258,6 +258,40 @@ async def test_a_job_cannot_begin_a_volume_on_several_nodes_at_once():
         assert await at.leave("job", replicas=2, **JOB) == "cc"
 
 
+async def test_a_job_that_has_never_run_cannot_become_parallel_on_several_nodes():
+    async with site("ac") as at:
+        job = await at.start("job", replicas=0, **JOB)
+        with pytest.raises(FailedPrecondition, match="so that none has all the data"):
+            await job.scale(2)
+        await job.update(replicas=2, **on("typo"))
+        with pytest.raises(FailedPrecondition, match="so that none has all the data"):
+            await job.update(constraints=[])
+
+
+@pytest.mark.parametrize(
+    "keywords",
+    [
+        {"mounts": ["rows:/in:ro", "out:/out"]},
+        {"mounts": ["out:/out"], "constraints": ["services==busy"]},
+    ],
+)
+async def test_a_parallel_job_may_begin_a_volume_beside_its_input(keywords):
+    async with site("ac") as at:
+        await at.leave("db", **ROWS | on("c"))
+        assert await at.leave("job", replicas=2, **JOB | keywords) == "cc"
+
+
+async def test_a_run_without_a_node_holds_up_no_other_and_later_finds_its_data():
+    async with site("ac") as at:
+        run = JOB | {"labels": {KEEP_OUTPUT: "true"}}
+        late = await at.start("late", constraints=["services==open"], **run)
+        await at.set("a", "pause")
+        assert await at.leave("early", **run) == "c"
+        await at.set("a", "active")
+        await at.start("open", image="app", mode="global")
+        assert await at.nodes(late) == "c"
+
+
 @pytest.mark.parametrize("is_cancelled", [False, True])
 async def test_runs_that_begin_a_volume_together_go_to_one_node(is_cancelled):
     async with site() as at:
