@@ -52,6 +52,7 @@ AREAS = {
         e2e/_api/sdk/workloads/test_deployment_outcomes.py e2e/_api/sdk/workloads/test_rollbacks.py
         e2e/_api/sdk/workloads/test_interrupted_updates.py e2e/_runtime/test_sick_nodes.py
         e2e/_api/sdk/workloads/test_local_volumes.py e2e/executors/test_pull_first.py
+        e2e/_api/sdk/workloads/test_volume_data.py
         """,
     ),
     "backups": _area("_core/backups", "unit/_core/backups"),

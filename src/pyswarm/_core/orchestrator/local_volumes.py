@@ -26,7 +26,8 @@ class LocalVolumes(LoadsInSteps):
     watches: frozenset[str] = frozenset({"node", "service", "swarm", "task"})
 
     def __init__(self, view: Reader, now: float, *, in_steps: bool = False) -> None:
-        self._due: dict[str, None] = {}  # tasks
+        self._started: dict[str, None] = {}  # tasks to record, on which the due ones depend
+        self._due: dict[str, None] = {}
         self._waiting: dict[str, None] = {}  # the tasks with volumes that are not placed yet
         self._start_loading(self._load(view), in_steps)
 
@@ -39,12 +40,12 @@ class LocalVolumes(LoadsInSteps):
                     self._waiting[task.id] = None
                 counts = with_ended or task.state <= TaskState.RUNNING
                 if counts and any(_corrections(view, task)):
-                    self._due[task.id] = None
+                    (self._started if has_started(task) else self._due)[task.id] = None
                 yield
             yield
 
     def wake_at(self) -> float | None:
-        return 0.0 if self._due else None
+        return 0.0 if self._started or self._due else None
 
     def reconcile(self, tx: Transaction, changed: Changes, now: float, rng: Rng, /) -> None:
         """Process the tasks that have started, and those whose data may be on other nodes now."""
@@ -64,8 +65,8 @@ class LocalVolumes(LoadsInSteps):
                 list(self._load(tx, with_ended=True))
         if may_have_moved:
             self._due |= self._waiting
-        while self._due and tx.writes_left > 0 and not tx.must_pause():
-            task = tx.task(self._due.popitem()[0])
+        while (due := self._started or self._due) and tx.writes_left > 0 and not tx.must_pause():
+            task = tx.task(due.popitem()[0])
             for correction in _corrections(tx, task) if task else ():
                 tx.update(correction, because("local-volumes"))
 
@@ -75,7 +76,7 @@ class LocalVolumes(LoadsInSteps):
         elif old:
             self._waiting.pop(old.id, None)
         if new and has_started(new) and (old is None or old.state <= TaskState.RUNNING):
-            self._due[new.id] = None
+            self._started[new.id] = None
 
 
 def _may_need_data(task: Task) -> bool:
@@ -83,10 +84,10 @@ def _may_need_data(task: Task) -> bool:
 
 
 def _may_release_runs(old: Task | None, new: Task | None) -> bool:
-    """Return whether a ``run``, for which others may wait, has found no node or never started."""
-    if old is None or KEEP_OUTPUT not in old.service_labels or has_started(new or old):
+    """Return whether a ``run``, for which others may wait, has started, ended or found no node."""
+    if old is None or KEEP_OUTPUT not in old.service_labels or has_started(old):
         return False
-    return new is None or new.state > TaskState.RUNNING or bool(old.err) != bool(new.err)
+    return new is None or new.state >= TaskState.RUNNING or bool(old.err) != bool(new.err)
 
 
 def _corrections(view: Reader, task: Task) -> Iterator[Node | Task]:

@@ -163,7 +163,8 @@ def _naming_nodes(service: Service) -> list[str]:
 def _awaits_first_run(view: Reader, service: Service, source: str) -> bool:
     """Return whether another ``run`` is about to write the first data of a run's volume. Nothing
     else makes them meet, since runs are not checked against each other."""
-    if KEEP_OUTPUT not in service.spec.labels or "{{" in source or _naming_nodes(service):
+    is_run = KEEP_OUTPUT in service.spec.labels
+    if not is_run or "{{" in source or _naming_nodes(service) or records_of(view, source):
         return False
     needs = attrgetter("placement", "resources")
     return any(

@@ -292,6 +292,15 @@ async def test_a_run_without_a_node_holds_up_no_other_and_later_finds_its_data()
         assert await at.nodes(late) == "c"
 
 
+async def test_runs_do_not_wait_for_each_other_on_a_volume_for_each_node():
+    async with site("ac") as at:
+        await at.start("cache", mode="global", sticky=False, **ROWS)
+        run = JOB | {"labels": {KEEP_OUTPUT: "true"}, "constraints": ["services==open"]}
+        runs = [await at.start(name, **run) for name in "wxyz"]
+        await at.start("open", image="app", mode="global")
+        assert {await at.nodes(run) for run in runs} == {"a", "c"}
+
+
 @pytest.mark.parametrize("is_cancelled", [False, True])
 async def test_runs_that_begin_a_volume_together_go_to_one_node(is_cancelled):
     async with site() as at:
@@ -331,7 +340,14 @@ async def test_volumes_from_before_the_upgrade_are_recorded_when_the_swarm_moves
     async with site() as at:
         db = await at.start("db", **ROWS | on("c"))
         assert (await at.cluster.nodes.get("c")).value.volumes == ()
+        await at.start(
+            "done",
+            **JOB | on("c") | {"mounts": ["out:/out"]},
+            time_limit=1,
+            restart_condition="none",
+        )
         await at.swarm.advance("20m")
+        assert ("out", "", 0) in (await at.cluster.nodes.get("c")).value.volumes
         await db.remove()
         assert await at.leave("db", **ROWS) == "c"
 
