@@ -142,6 +142,43 @@ async def test_the_copy_that_a_renamed_service_has_left_behind_is_not_used(user)
         assert await at.leave("db", **user) == "c"
 
 
+async def test_a_first_replica_prefers_the_data_of_a_service_to_the_copy_of_a_job():
+    async with site("ac") as at:
+        await at.leave("restore", **JOB | on("a"))
+        await at.leave("agent", mode="global", **ROWS | on("c"))
+        assert await at.leave("db", **ROWS) == "c"
+
+
+async def test_a_new_service_takes_over_the_volumes_that_another_has_dropped():
+    async with site("ac") as at:
+        db = await at.start("db", **ROWS | on("c"))
+        await db.update(constraints=[], replicas=2)
+        assert await at.nodes(db) == "ca"
+        await db.update(mounts=["other:/data"])
+        await at.swarm.join("d")
+        assert await at.leave("archive", replicas=2, **ROWS) == "ca"
+
+
+@pytest.mark.parametrize(
+    ("first", "volume"),
+    [(JOB, "rows-{{.Node.ID}}"), (ROWS | {"mode": "global"}, "rows-{{.Task.Slot}}")],
+)
+async def test_a_volume_that_is_named_after_its_node_binds_no_job(first, volume):
+    async with site("ac") as at:
+        mounts = {"mounts": [f"{volume}:/data"]}
+        await at.leave("first", **first | mounts | on("c"))
+        assert await at.leave("job", **JOB | mounts) == "a"
+
+
+async def test_a_restart_beside_the_same_data_does_not_change_the_node():
+    async with site("c") as at:
+        job = await at.start("job", **JOB)
+        before = (await at.cluster.nodes.get("c")).value
+        await job.update(force=True)
+        assert await at.nodes(job) == "c"
+        assert (await at.cluster.nodes.get("c")).value == before
+
+
 async def test_two_replicas_never_inherit_the_same_volume():
     async with site("ac") as at:
         assert await at.leave("db", replicas=2, max_replicas_per_node=1, **ROWS) == "ac"
