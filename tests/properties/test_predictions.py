@@ -140,7 +140,7 @@ async def check(seed):
                     assert plan.missing.get(name, 0) >= (waiting[name] or not counts[name]), told
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.seeds("seed", range(4))
 async def test_a_plan_agrees_with_what_then_happens(seed):
     await check(seed)
 

@@ -108,7 +108,14 @@ def name_of(value):
     return "hang" if value is HANG else getattr(value, "__name__", None)
 
 
-@pytest.mark.parametrize("error", ERRORS, ids=name_of)
+QUICK_ERRORS = (TaskGone, RuntimeError, HANG)
+
+
+@pytest.mark.parametrize(
+    "error",
+    [pytest.param(one, marks=() if one in QUICK_ERRORS else pytest.mark.long) for one in ERRORS],
+    ids=name_of,
+)
 @pytest.mark.parametrize(
     "method", ["prepare", "start", "wait", "probe", "shutdown", "terminate", "remove"]
 )

@@ -104,6 +104,7 @@ async def test_a_hundred_waits_keep_only_a_few_schedulers_without_the_collector(
     assert 0 < most <= 2 * COPIES_MAX
 
 
+@pytest.mark.long
 async def test_following_a_large_update_takes_few_steps():
     async def serve(task):
         await trio.sleep_forever()

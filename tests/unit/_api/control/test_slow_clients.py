@@ -116,7 +116,7 @@ async def test_health_answers_during_a_transfer(transfer):
         assert (await client.health()).is_ready
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.seeds("seed", range(6))
 async def test_a_lock_stays_held_during_transfers_through_a_proxy(seed):
     async with (
         slow_client(has_proxy=True, seed=seed) as (client, _, _),

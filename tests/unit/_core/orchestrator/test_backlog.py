@@ -21,6 +21,7 @@ STEPS = st.one_of(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=100, deadline=None)
 @given(st.lists(STEPS, max_size=40))
 def test_backlog_behaves_like_a_sorted_set(steps: list[tuple[str, list[int]]]) -> None:

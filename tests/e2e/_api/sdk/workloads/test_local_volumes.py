@@ -673,6 +673,7 @@ def test_a_fleet_names_only_the_node_that_a_slot_waits_for():
 
 async def test_volumes_bind_a_slot_only_from_the_move_to_the_new_format(monkeypatch):
     found_swarms_in(monkeypatch, STICKY_VOLUMES_FORMAT - 1)
+    monkeypatch.setattr("pyswarm._core.node.members.upgrade.UNDO_WINDOW_S", 180.0)
     async with database() as (swarm, cluster, db, first):
         await first.drain(wait=True)
         (task,) = (await db.wait_converged(timeout=60)).tasks
@@ -681,7 +682,7 @@ async def test_volumes_bind_a_slot_only_from_the_move_to_the_new_format(monkeypa
         assert (await cluster.status()).format < STICKY_VOLUMES_FORMAT
         assert "sticky" not in str(await db.explain())
 
-        await swarm.advance("20m")
+        await swarm.advance("4m")
         await first.activate()
         await swarm.advance("1m")
         assert (await db.explain())[0].reason == waits_for(second, ", which is drained")

@@ -374,6 +374,7 @@ async def test_a_node_forgets_the_oldest_volumes_of_jobs_first(monkeypatch):
 
 async def test_volumes_from_before_the_upgrade_are_recorded_when_the_swarm_moves(monkeypatch):
     found_swarms_in(monkeypatch, STICKY_VOLUMES_FORMAT - 1)
+    monkeypatch.setattr("pyswarm._core.node.members.upgrade.UNDO_WINDOW_S", 180.0)
     async with site() as at:
         db = await at.start("db", **ROWS | on("c"))
         assert (await at.cluster.nodes.get("c")).value.volumes == ()
@@ -383,7 +384,7 @@ async def test_volumes_from_before_the_upgrade_are_recorded_when_the_swarm_moves
             time_limit=1,
             restart_condition="none",
         )
-        await at.swarm.advance("20m")
+        await at.swarm.advance("4m")
         assert ("out", "", 0) in (await at.cluster.nodes.get("c")).value.volumes
         await db.remove()
         assert await at.leave("db", **ROWS) == "c"
